@@ -1,5 +1,8 @@
 //! Streams a task's output, for `taskd task logs` and `taskd task submit --wait`.
 
+mod log;
+mod printer;
+
 use std::time::Duration;
 
 use client::{CallError, Client};
@@ -7,19 +10,19 @@ use clock::Backoff;
 use proto::api::ApiErrorKind;
 use proto::job::is_run;
 use proto::message::reworded;
-use proto::runner::OutputChunk;
 use proto::task::{AttemptEnd, TaskState, TaskView};
-use proto::{NodeId, TaskId};
+use proto::{AttemptId, NodeId, TaskId};
 use tokio::time::Instant;
 
+pub(super) use self::log::Log;
+pub(super) use self::printer::Printer;
 use super::args::LogsArgs;
 use super::failure::Failure;
 use super::outage::{Outage, is_transient};
-use super::output::{self, Output, raw};
+use super::output::{self, Output};
 use super::prefix::Prefix;
 use super::run::logs::Selection;
 use super::task::warn_of_leftovers;
-use super::worker;
 use crate::exit::Exit;
 
 /// Upper bound on the output that one request returns, in bytes.
@@ -32,13 +35,8 @@ const POLLING: Backoff = Backoff::new(Duration::from_millis(50), PAUSE_MAX);
 const QUIET_FOR: Duration = Duration::from_secs(3);
 /// The longest wait for the remaining output of a finished attempt.
 const TAIL_WITHIN: Duration = Duration::from_secs(5);
-/// The interval at which a command that is blocked on stdout renews its hold on the task and its output.
-const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// The number of bytes at the end of a task's output that [`tail`] returns.
 const TAIL_BYTES: usize = 8 * 1024;
-
-/// The explanation for a request for the logs of a worker task.
-pub(super) const WORKER_LOGS: &str = "taskd: workers keep their own logs; taskd stores only the result of this task, or its last error and the captured log records";
 
 /// Selects the attempts at a task whose output is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +57,15 @@ impl From {
             Self::FirstAttempt | Self::NewestAttempt => None,
         }
     }
+
+    /// Returns the number of the first selected attempt, or 0 if it is not known yet.
+    fn first(self, task: &TaskView) -> u32 {
+        match self {
+            Self::FirstAttempt => task.attempt_count.min(1),
+            Self::NewestAttempt => task.attempt_count,
+            Self::Only(attempt) => attempt,
+        }
+    }
 }
 
 /// Rejects `-o json` for a command that prints task output.
@@ -77,23 +84,18 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
     // An archived task cannot produce more output, so a failed read is reported instead of repeated.
     let is_following = args.follow && !shown.as_ref().is_ok_and(|task| task.archived);
     if let Some(run) = shown.as_ref().ok().filter(|task| is_run(&task.spec)) {
-        let exit = super::run::logs::print(client, run.id, &Selection::default(), from, is_following).await?;
+        let selection = Selection { tail: args.tail, ..Selection::default() };
+        let exit = super::run::logs::print(client, run.id, &selection, from, is_following).await?;
         return exit.ok_or_else(|| {
             let message = format!("run {0} has not started any task\nhint: see taskd task why {0}", run.id);
             Failure::new(Exit::NotFound, message)
         });
     }
-    if let Some(task) = shown.as_ref().ok().filter(|task| task.spec.rules().worker) {
-        output::eprint_line(WORKER_LOGS);
-        if !is_following {
-            worker::print_logs(client, task, "").await?;
-            return Ok(Exit::Ok);
-        }
-    }
+    let mut printer = Printer::new(Prefix::default(), args.tail);
     if is_following {
-        let ended = follow(client, shown?.id, from, &mut Prefix::default()).await?;
+        let Followed { task: ended, log } = follow(client, shown?.id, from, &mut printer).await?;
         if ended.spec.rules().worker {
-            worker::print_logs(client, &ended, "").await?;
+            log.conclude(client, &ended, &printer).await?;
         }
         warn_of_leftovers(&ended, args.attempt);
         if !ended.is_purged() {
@@ -102,59 +104,58 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
         let is_gone = client.show(id).await.is_err_and(|error| !is_transient(&error));
         return Ok(if is_gone { Exit::NotFound } else { Exit::Unknown });
     }
-    // The request for output explains a missing task in more detail.
-    let before = match shown {
-        Err(error) if error.kind() != Some(ApiErrorKind::NotFound) => return Err(error.into()),
-        shown => shown.ok(),
+    let task = match shown {
+        Err(error) if error.kind() == Some(ApiErrorKind::NotFound) => {
+            // The request for output explains a missing task in more detail.
+            client.output(id, args.attempt.unwrap_or(0), 0, 0).await?;
+            client.show(id).await?
+        }
+        shown => shown?,
     };
-    let is_complete = print_stored(client, id, args.attempt.unwrap_or(0), &mut Prefix::default()).await?;
-    if let Some(task) = before {
-        warn_if_truncated(&task, args.attempt, is_complete, &Prefix::default());
+    if task.spec.rules().worker {
+        let log = Log::print_stored(client, &task, args.attempt, &mut printer).await?;
+        log.conclude(client, &task, &printer).await?;
+        return Ok(Exit::Ok);
     }
+    print_stored(client, &task, args.attempt, &mut printer).await?;
     if let Ok(task) = client.show(id).await {
         warn_of_leftovers(&task, args.attempt);
     }
     Ok(Exit::Ok)
 }
 
-/// Prints the output that an attempt has written so far. Attempt 0 is the latest one. Returns true if the output is complete.
+/// Prints the output that an attempt of a command has written so far, by default the latest one.
+///
+/// Warns if the output is incomplete although the attempt had already finished in `task`. The archive has
+/// only the part that a lost node uploaded.
 pub(super) async fn print_stored(
     client: &Client,
-    id: &str,
-    attempt: u32,
-    prefix: &mut Prefix,
-) -> Result<bool, Failure> {
+    task: &TaskView,
+    number: Option<u32>,
+    printer: &mut Printer,
+) -> Result<(), Failure> {
+    let attempt = AttemptId { task: task.id, number: number.unwrap_or(task.attempt_count) };
     let mut offset = 0;
-    loop {
-        let chunk = client.output(id, attempt, offset, CHUNK_BYTES).await;
-        if chunk.is_err() {
-            print(client, id, attempt, prefix.flush()).await?;
-        }
-        let chunk = chunk?;
-        note_gap(offset, &chunk, prefix);
+    let is_complete = loop {
+        let chunk = match client.output(&task.id.to_string(), attempt.number, offset, CHUNK_BYTES).await {
+            Ok(chunk) => chunk,
+            Err(error) => break Err(error),
+        };
+        printer.print(client, attempt, offset, &chunk).await?;
         offset = chunk.offset + chunk.bytes.len() as u64;
-        let last = chunk.complete || chunk.bytes.is_empty();
-        print(client, id, attempt, prefix.apply(chunk.bytes)).await?;
-        if last {
-            print(client, id, attempt, prefix.flush()).await?;
-            return Ok(chunk.complete);
+        if chunk.complete || chunk.bytes.is_empty() {
+            break Ok(chunk.complete);
         }
+    };
+    printer.flush(client, attempt).await?;
+    let number = attempt.number;
+    let record = task.attempts.iter().find(|attempt| attempt.number == number);
+    if !is_complete? && has_ended(task, number) {
+        note_unread_rest(task, number, printer);
+    } else if record.is_some_and(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))) {
+        printer.note(&format!("attempt {number} was lost; the end of its output may be missing"));
     }
-}
-
-/// Warns about incomplete output if the attempt had already finished in `before`, a view that precedes the read. The archive has
-/// only the part that a lost node uploaded. `number` selects the attempt, by default the latest.
-pub(super) fn warn_if_truncated(before: &TaskView, number: Option<u32>, is_complete: bool, prefix: &Prefix) {
-    let number = number.unwrap_or(before.attempt_count);
-    let attempt = before.attempts.iter().find(|attempt| attempt.number == number);
-    if !is_complete && has_ended(before, number) {
-        note_unread_rest(before, number, prefix);
-    } else if attempt.is_some_and(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))) {
-        let prefix = prefix.text();
-        output::eprint_line(&format!(
-            "taskd: {prefix}attempt {number} was lost; the end of its output may be missing"
-        ));
-    }
+    Ok(())
 }
 
 fn has_ended(view: &TaskView, number: u32) -> bool {
@@ -162,12 +163,9 @@ fn has_ended(view: &TaskView, number: u32) -> bool {
     attempt.map_or(number < view.attempt_count, |attempt| attempt.end.is_some())
 }
 
-fn note_unread_rest(view: &TaskView, attempt: u32, prefix: &Prefix) {
+fn note_unread_rest(view: &TaskView, attempt: u32, printer: &Printer) {
     let node = node_of(view, attempt).map(|node| format!(" from {node}")).unwrap_or_default();
-    output::eprint_line(&format!(
-        "taskd: {}cannot read the remaining output of attempt {attempt}{node}",
-        prefix.text()
-    ));
+    printer.note(&format!("cannot read the remaining output of attempt {attempt}{node}"));
 }
 
 /// Returns the end of the output of a task's latest attempt.
@@ -184,23 +182,12 @@ pub(super) async fn tail(client: &Client, task: TaskId) -> Result<String, CallEr
     }
 }
 
-/// Prints output of an attempt. While the reader of stdout blocks the write, renews the holds that protect the task and its output
-/// from retention.
-async fn print(client: &Client, id: &str, attempt: u32, bytes: Vec<u8>) -> Result<(), Failure> {
-    if bytes.is_empty() {
-        return Ok(());
-    }
-    let renew = async {
-        loop {
-            tokio::time::sleep(RENEW_EVERY).await;
-            // Errors are reported by the next read of output.
-            let _ = client.output(id, attempt, 0, 0).await;
-        }
-    };
-    tokio::select! {
-        written = lifecycle::spawn_blocking(move || raw(&bytes)) => Ok(written.map_err(std::io::Error::other)??),
-        never = renew => never,
-    }
+/// A task that [`follow`] has stopped following.
+#[derive(Debug)]
+pub(super) struct Followed {
+    pub(super) task: TaskView,
+    /// The position in the log, if a worker ran the task.
+    pub(super) log: Log,
 }
 
 /// Position up to which a task's output has been printed: the attempt, and the offset in its output.
@@ -217,10 +204,22 @@ pub(super) async fn follow(
     client: &Client,
     task: TaskId,
     from: From,
-    prefix: &mut Prefix,
+    printer: &mut Printer,
+) -> Result<Followed, Failure> {
+    let mut log = Log::default();
+    let task = print_until_finished(client, task, from, printer, &mut log).await?;
+    Ok(Followed { task, log })
+}
+
+async fn print_until_finished(
+    client: &Client,
+    task: TaskId,
+    from: From,
+    printer: &mut Printer,
+    log: &mut Log,
 ) -> Result<TaskView, Failure> {
     // A labeled task is one of many, which would all report the same outage.
-    let is_labeled = !prefix.text().is_empty();
+    let is_labeled = !printer.label().is_empty();
     let mut outage = Outage::new(is_labeled);
     let mut printed = Printed { attempt: 0, offset: 0, complete: false };
     let mut revision = 0;
@@ -239,6 +238,7 @@ pub(super) async fn follow(
         };
         if outage.end() {
             ended_since = None;
+            log.restart_wait();
         }
         if view.is_purged() {
             // A watch reports only the final state if the archive is slow or unavailable.
@@ -272,31 +272,29 @@ pub(super) async fn follow(
         revision = view.revision;
         if output::progress_is_seen() && last_printed != view.progress {
             if let Some(progress) = &view.progress {
-                output::eprint_line(&format!(
-                    "taskd: {}{}",
-                    prefix.text(),
-                    output::clean(&progress.to_string())
-                ));
+                printer.note(&progress.to_string());
             }
             last_printed.clone_from(&view.progress);
         }
         waits.look(client, &view).await;
         if view.spec.rules().worker {
-            // Workers keep their own logs.
-            if view.state.is_final() {
-                return Ok(view);
+            if log.advance(client, &view, from, printer).await? {
+                polling.reset();
             }
-            pause = PAUSE_MAX;
+            pause = if log.is_pending(&view) { polling.next_delay() } else { PAUSE_MAX };
+            if view.state.is_final() {
+                if !log.is_pending(&view) {
+                    return Ok(view);
+                }
+                // A watch on a finished task returns immediately.
+                tokio::time::sleep(pause).await;
+            }
             continue;
         }
         if printed.attempt == 0 {
-            printed.attempt = match from {
-                From::FirstAttempt => view.attempt_count.min(1),
-                From::NewestAttempt => view.attempt_count,
-                From::Only(attempt) => attempt,
-            };
+            printed.attempt = from.first(&view);
         }
-        let wrote = printed.attempt > 0 && print_more(client, &view, &mut printed, prefix).await?;
+        let wrote = printed.attempt > 0 && print_more(client, &view, &mut printed, printer).await?;
         if wrote {
             // The time that a slow reader takes does not count.
             ended_since = None;
@@ -306,8 +304,8 @@ pub(super) async fn follow(
         let is_over = view.state.is_final() || (!last && has_ended(&view, printed.attempt));
         if is_over && printed.attempt > 0 && !printed.complete {
             if ended_since.get_or_insert_with(Instant::now).elapsed() > TAIL_WITHIN {
-                print(client, &task.to_string(), printed.attempt, prefix.flush()).await?;
-                note_unread_rest(&view, printed.attempt, prefix);
+                printer.flush(client, AttemptId { task, number: printed.attempt }).await?;
+                note_unread_rest(&view, printed.attempt, printer);
                 printed.complete = true;
             } else if view.state.is_final() {
                 // A watch on a finished task returns immediately.
@@ -375,20 +373,20 @@ async fn print_more(
     client: &Client,
     view: &TaskView,
     printed: &mut Printed,
-    prefix: &mut Prefix,
+    printer: &mut Printer,
 ) -> Result<bool, Failure> {
     let mut wrote = false;
+    let current = AttemptId { task: view.id, number: printed.attempt };
     let id = view.id.to_string();
     while !printed.complete {
         match client.output(&id, printed.attempt, printed.offset, CHUNK_BYTES).await {
             Ok(chunk) => {
-                note_gap(printed.offset, &chunk, prefix);
+                printer.print(client, current, printed.offset, &chunk).await?;
                 printed.offset = chunk.offset + chunk.bytes.len() as u64;
                 printed.complete = chunk.complete;
                 if chunk.bytes.is_empty() {
                     break;
                 }
-                print(client, &id, printed.attempt, prefix.apply(chunk.bytes)).await?;
                 wrote = true;
             }
             Err(error) => {
@@ -413,24 +411,9 @@ async fn print_more(
         }
     }
     if printed.complete {
-        print(client, &id, printed.attempt, prefix.flush()).await?;
+        printer.flush(client, current).await?;
     }
     Ok(wrote)
-}
-
-/// Reports how much output is missing between the requested offset `requested` and the start of `chunk`.
-fn note_gap(requested: u64, chunk: &OutputChunk, prefix: &Prefix) {
-    if chunk.offset <= requested {
-        return;
-    }
-    let (missing, prefix) = (output::bytes(chunk.offset - requested), prefix.text());
-    if chunk.bytes.is_empty() {
-        output::eprint_line(&format!(
-            "\ntaskd: {prefix}output truncated: the node could not write the last {missing} to disk"
-        ));
-    } else {
-        output::eprint_line(&format!("taskd: {prefix}{missing} of older output was discarded"));
-    }
 }
 
 fn node_of(view: &TaskView, attempt: u32) -> Option<&NodeId> {

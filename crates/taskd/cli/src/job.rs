@@ -279,7 +279,7 @@ async fn logs(client: &Client, output: Output, args: &StepLogsArgs) -> Result<Ex
     let id = first.task.id;
     let step = args.step.as_deref();
     step.map(|step| run::check_step(&first, step)).transpose()?;
-    let selection = Selection { step, item: args.item, node: args.node.as_ref() };
+    let selection = Selection { step, item: args.item, node: args.node.as_ref(), tail: args.tail };
     let is_following = args.follow && !first.task.archived;
     if let Some(exit) = run::logs::print(client, id, &selection, From::NewestAttempt, is_following).await? {
         return Ok(exit);

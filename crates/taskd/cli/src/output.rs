@@ -164,8 +164,12 @@ pub(super) fn table(header: &[&str], rows: &[(Tone, Vec<String>)]) -> String {
 
 /// Sanitizes untrusted text for printing: one line, without control characters.
 pub(super) fn clean(text: &str) -> String {
-    let reorders = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    strip_str(text).to_string().chars().map(|c| if c.is_control() || reorders(c) { ' ' } else { c }).collect()
+    strip_str(text).to_string().chars().map(|c| if is_unprintable(c) { ' ' } else { c }).collect()
+}
+
+/// Returns true for control characters, and for those that reorder the surrounding text.
+pub(super) fn is_unprintable(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Formats a list of names and values in two columns.
@@ -176,8 +180,16 @@ pub(super) fn fields(rows: &[(&str, String)]) -> String {
     lines.join("\n")
 }
 
+/// Formats JSON. Also escapes the C1 control characters, which JSON permits but terminals interpret.
 pub(super) fn pretty(value: &Value) -> String {
-    serde_json::to_string_pretty(value).unwrap_or_default()
+    let mut text = String::new();
+    for character in serde_json::to_string_pretty(value).unwrap_or_default().chars() {
+        match character {
+            '\u{80}'..='\u{9f}' => text.push_str(&format!("\\u{:04x}", u32::from(character))),
+            _ => text.push(character),
+        }
+    }
+    text
 }
 
 /// The number of digits in an abbreviated task ID, which every command accepts. Among a million tasks, the probability of a
@@ -305,6 +317,11 @@ mod tests {
         assert_eq!(spans, ["0ms", "999ms", "1.5s", "1m01s", "1h00m", "1d01h"]);
         assert_eq!([999, 1_500, 21_120_000].map(span), ["999 ms", "1.5 s", "5 h 52 min"]);
         assert_eq!([0, 1_023, 1_536, 8 << 20].map(bytes), ["0 B", "1023 B", "1.5 KiB", "8.0 MiB"]);
+    }
+
+    #[test]
+    fn json_contains_no_control_characters() {
+        assert_eq!(pretty(&"\x1b[H\u{9b}Hä".into()), r#""\u001b[H\u009bHä""#);
     }
 
     #[test]

@@ -13,9 +13,8 @@ use task_spec::{Document, Invalid, Shape, TaskOption};
 
 use super::args::{SubmitArgs, Value, WorkArgs};
 use super::failure::Failure;
-use super::follow::{From, follow};
+use super::follow::{Followed, From, Printer, follow};
 use super::output::{self, Output};
-use super::prefix::Prefix;
 use super::value::input::Recipient;
 use crate::exit::Exit;
 
@@ -63,12 +62,13 @@ async fn submit(client: &Client, output: Output, args: &SubmitArgs, spec: TaskSp
 
 /// Prints a task's output until it has finished, and returns its exit code.
 async fn wait(client: &Client, id: TaskId) -> Result<Exit, Failure> {
-    let task = follow(client, id, From::FirstAttempt, &mut Prefix::default()).await?;
+    let Followed { task, log } =
+        follow(client, id, From::FirstAttempt, &mut Printer::with_logs_on_stderr()).await?;
     if is_run(&task.spec) {
         return super::run::wait::as_task(client, &task).await;
     }
     if task.spec.rules().worker {
-        super::worker::print_outcome(client, &task, "").await?;
+        log.print_outcome(client, &client.show(&id.to_string()).await?, "").await?;
     }
     super::task::warn_of_leftovers(&task, None);
     if task.state != TaskState::Succeeded {

@@ -43,7 +43,7 @@ pub(super) async fn write(
         Some(path) => std::fs::write(path, &content).map_err(|error| {
             Failure::new(Exit::Failure, format!("cannot write {}: {error}", path.display()))
         })?,
-        None => output::raw(&content)?,
+        None => super::terminal::write(&content)?,
     }
     Ok(Exit::Ok)
 }

@@ -138,18 +138,6 @@ pub(super) fn traceback(task: &TaskView) -> Option<String> {
     Some(traceback.trim_end().lines().map(output::clean).collect::<Vec<_>>().join("\n"))
 }
 
-/// Prints the captured log records of a worker task's last failed attempt to stdout, followed by its [outcome](print_outcome).
-///
-/// # Errors
-/// The task cannot be read, or stdout cannot be written.
-pub(super) async fn print_logs(client: &Client, task: &TaskView, prefix: &str) -> Result<(), Failure> {
-    let task = client.show(&task.id.to_string()).await?;
-    for line in task.error.iter().flat_map(|error| &error.log).flat_map(|log| log.lines()) {
-        output::raw(format!("{prefix}{}\n", output::clean(line)).as_bytes())?;
-    }
-    print_result_or_error(client, &task, prefix).await
-}
-
 /// Prints the result of a worker task or a run to stdout, or the traceback of its error to stderr. `prefix` precedes both.
 ///
 /// # Errors
@@ -159,10 +147,15 @@ pub(super) async fn print_outcome(client: &Client, task: &TaskView, prefix: &str
     print_result_or_error(client, &client.show(&task.id.to_string()).await?, prefix).await
 }
 
-async fn print_result_or_error(client: &Client, task: &TaskView, prefix: &str) -> Result<(), Failure> {
+/// Like [`print_outcome`], for a task that `show` has returned.
+pub(super) async fn print_result_or_error(
+    client: &Client,
+    task: &TaskView,
+    prefix: &str,
+) -> Result<(), Failure> {
     if task.result.is_some() && task.state == TaskState::Succeeded {
         let result = Box::pin(super::value::read(client, task, view::Field::Result)).await?;
-        output::raw(&[prefix.as_bytes(), &result, b"\n"].concat())?;
+        super::terminal::write(&[prefix.as_bytes(), &result, b"\n"].concat())?;
     } else if let Some(error) = &task.error {
         output::eprint_line(&format!("{prefix}{}", traceback(task).unwrap_or_else(|| summary(error))));
     }

@@ -217,6 +217,9 @@ pub(crate) struct StepLogsArgs {
     /// Print only the output from this node
     #[arg(long, value_name = "NODE")]
     pub(crate) node: Option<NodeId>,
+    /// Print only the last N lines of the existing output of each task
+    #[arg(long, value_name = "N")]
+    pub(crate) tail: Option<usize>,
     /// Wait for the step to start, and stream new output until it finishes
     #[arg(short, long)]
     pub(crate) follow: bool,

@@ -174,7 +174,7 @@ archive, --history still lists them, and show, logs and wait accept their IDs.")
     Show(ShowArgs),
     /// Explain why a task is in its current state and how to change it
     Why(TaskId),
-    /// Print a task's combined stdout and stderr; for a run, those of all its steps or nodes
+    /// Print a command's stdout and stderr, or a handler's log; for a run, those of all its tasks
     Logs(LogsArgs),
     /// Print a task's payload unchanged, or write it to a file; downloads a large value
     Payload(ValueArgs),
@@ -402,6 +402,9 @@ pub(crate) struct LogsArgs {
     /// Stream new output until the task finishes
     #[arg(short, long)]
     pub(crate) follow: bool,
+    /// Print only the last N lines of the existing output
+    #[arg(long, value_name = "N")]
+    pub(crate) tail: Option<usize>,
     /// Number of the attempt to print, starting at 1 [default: the latest]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) attempt: Option<u32>,

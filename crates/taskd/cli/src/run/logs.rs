@@ -10,9 +10,8 @@ use proto::{NodeId, TaskId};
 use super::{created, fans_out, is_finished, label, pause, tasks};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::follow::{self, From};
+use crate::follow::{self, Followed, From, Log, Printer};
 use crate::outage::retrying;
-use crate::output;
 use crate::prefix::Prefix;
 
 /// The maximum number of tasks whose output is streamed concurrently. The output of further tasks follows when these finish.
@@ -24,6 +23,8 @@ pub(crate) struct Selection<'a> {
     pub(crate) step: Option<&'a str>,
     pub(crate) item: Option<u32>,
     pub(crate) node: Option<&'a NodeId>,
+    /// The number of lines to print from the end of each task's existing output.
+    pub(crate) tail: Option<usize>,
 }
 
 impl Selection<'_> {
@@ -59,12 +60,13 @@ pub(crate) async fn print(
         Ok::<_, Failure>(source.next().await?.map(|task| (task, source)))
     });
     let exit = &std::cell::Cell::new(None);
-    let print = |(task, mut prefix): (TaskId, Prefix)| async move {
+    let print = |(task, prefix): (TaskId, Prefix)| async move {
+        let mut printer = Printer::new(prefix, selection.tail);
         exit.set(exit.get().or(Some(Exit::Ok)));
-        match print_task(client, task, from, follow, &mut prefix).await {
+        match print_task(client, task, from, follow, &mut printer).await {
             // One unreachable node must not hide the output of the others.
-            Err(failure) if !prefix.text().is_empty() && !failure.is_broken_pipe() => {
-                failure.prefixed(prefix.text()).report();
+            Err(failure) if !printer.label().is_empty() && !failure.is_broken_pipe() => {
+                failure.prefixed(printer.label()).report();
                 exit.set(Some(Exit::Failure));
                 Ok(())
             }
@@ -80,30 +82,27 @@ async fn print_task(
     task: TaskId,
     from: From,
     follow: bool,
-    prefix: &mut Prefix,
+    printer: &mut Printer,
 ) -> Result<(), Failure> {
-    let id = task.to_string();
-    let task =
-        if follow { follow::follow(client, task, from, prefix).await? } else { client.show(&id).await? };
+    if follow {
+        let Followed { task, log } = follow::follow(client, task, from, printer).await?;
+        if task.spec.rules().worker {
+            log.conclude(client, &task, printer).await?;
+        }
+        crate::task::warn_of_leftovers(&task, from.only());
+        return Ok(());
+    }
+    let task = client.show(&task.to_string()).await?;
     if task.spec.rules().worker {
-        if prefix.text().is_empty() {
-            output::eprint_line(follow::WORKER_LOGS);
-        }
-        return crate::worker::print_logs(client, &task, prefix.text()).await;
+        let log = Log::print_stored(client, &task, from.only(), printer).await?;
+        return log.conclude(client, &task, printer).await;
     }
-    if !follow {
-        if task.attempt_count == 0 {
-            let reason = task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
-            let (prefix, reason) = (prefix.text(), reason.unwrap_or_default());
-            output::eprint_line(&format!(
-                "taskd: {prefix}no output; the task did not start ({}{reason})",
-                task.state
-            ));
-            return Ok(());
-        }
-        let is_complete = follow::print_stored(client, &id, from.only().unwrap_or(0), prefix).await?;
-        follow::warn_if_truncated(&task, from.only(), is_complete, prefix);
+    if task.attempt_count == 0 {
+        let reason = task.note.as_ref().map(|note| format!(": {note}")).unwrap_or_default();
+        printer.note(&format!("no output; the task did not start ({}{reason})", task.state));
+        return Ok(());
     }
+    follow::print_stored(client, &task, from.only(), printer).await?;
     crate::task::warn_of_leftovers(&task, from.only());
     Ok(())
 }
