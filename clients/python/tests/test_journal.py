@@ -127,12 +127,17 @@ def test_the_response_rewinds_completes_or_discards_a_tail() -> None:
     assert json.loads(b"{%b}" % buffers.end(A, 0)[1:]) == {"output": {"log_bytes": 0, "stream_bytes": 15}}
 
 
-def test_ended_attempts_and_then_the_largest_tails_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_received_attempts_and_then_the_largest_tails_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tails, "_BYTES_MAX", 100)
-    ended = ("c" * 32, 1)
-    buffers = filled((ended, "x" * 10), (A, "a" * 80))
-    buffers.end(ended, 0)
+    received = ("c" * 32, 1)
+    buffers = filled((received, "x" * 10))
+    buffers.request(REQUEST_BYTES_MAX)
+    buffers.accept([10])
     buffers.append(Chunk(B, False, 0, b"b" * 30))
+    for key in (B, received):
+        buffers.end(key, 0)
+    buffers.append(Chunk(A, False, 0, b"a" * 80))
+    buffers.probe_all()
     pieces = buffers.request(REQUEST_BYTES_MAX)[0]
     assert [(piece["offset"], piece["text"]) for piece in pieces] == [(0, "b" * 30), (40, "a" * 40)]
 

@@ -14,8 +14,8 @@ import pytest
 import talk
 from mock_node import OUTAGE, Json, Node, Reply, running_node
 from processes import WORKER, Dev, Worker, environment, until
+from sites import Site
 from taskd_worker import App, Flow, Handle, RequestError, ResultExpired, StreamEvent, context
-from taskd_worker._client.transport import Request
 from taskd_worker._endpoints import Settings
 
 ID = "a" * 32
@@ -105,7 +105,7 @@ def test_test_mode_reports_misuse_and_waits_like_result() -> None:
 
 
 def test_a_celery_task_has_a_log_and_a_stream(
-    dev: Dev, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    dev: Dev, site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     import celery_talk
 
@@ -115,12 +115,8 @@ def test_a_celery_task_has_a_log_and_a_stream(
         result = celery_talk.fail.delay()
         handle = App("reader").handle(result.id.replace("-", ""))
         assert [text for *_, text in summary(handle.stream(timeout=60))] == ["", "written", "failed"]
-
-        def complete_log() -> str:
-            chunk = App("reader")._client.request(Request("GET", f"/v1/tasks/{handle.id}/output"))
-            return chunk["text"] if chunk["complete"] else ""
-
-        log = until(complete_log, "the log")
+        until(lambda: "Traceback" in site.logs(handle), "the log")
+    log = site.logs(handle)
     assert [log.count(text) for text in (f"logged by {result.id}", "printed\n", "Traceback")] == [1, 1, 1]
 
 

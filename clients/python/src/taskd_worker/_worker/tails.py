@@ -108,12 +108,12 @@ class Tails:
         log_bytes, stream_bytes = (channels[each].size if each in channels else 0 for each in (True, False))
         self._ended[key] = now + _ENDED_SECONDS
         if len(self._ended) > _ENDED_MAX:
-            self._forget_oldest()
+            self._forget(next(iter(self._ended)))
         return b',"output":{"log_bytes":%d,"stream_bytes":%d}' % (log_bytes, stream_bytes)
 
     def expire(self, now: float) -> None:
         while self._ended and now >= next(iter(self._ended.values())):
-            self._forget_oldest()
+            self._forget(next(iter(self._ended)))
 
     def probe_all(self) -> None:
         """Makes a piece of every tail due, so that a new leader reports what it lacks."""
@@ -149,16 +149,19 @@ class Tails:
         self._sent = []
 
     def _evict(self) -> None:
-        if self._ended:
-            self._forget_oldest()
-            return
+        """Forgets an ended attempt that the leader has received, or shortens the largest tail."""
+        for key in self._ended:
+            if not any(tail.unsent() for tail in self._attempts[key].values()):
+                self._forget(key)
+                return
         tails = (tail for channels in self._attempts.values() for tail in channels.values())
         largest = max(tails, key=lambda tail: len(tail.data))
         # A large step makes this search rare.
         self._trim(largest, len(largest.data) // 2)
 
-    def _forget_oldest(self) -> None:
-        for tail in self._attempts.pop(self._ended.popitem(last=False)[0]).values():
+    def _forget(self, key: Key) -> None:
+        del self._ended[key]
+        for tail in self._attempts.pop(key).values():
             self._discard(tail)
 
     def _discard(self, tail: Tail) -> None:
