@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use proto::ClusterId;
 use proto::api::ApiErrorKind;
-use proto::archive::{Gap, TrendQuery};
+use proto::archive::{Gap, OutputPiece, TrendQuery};
 use proto::task::TaskState::{Failed, Succeeded};
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ use crate::format::{Encoder, Rows};
 use crate::layout::{self, DAY_MS, FileName, Stream};
 use crate::testing::{CLUSTER, Fixture, NOW_MS, audit_entry, finished, piece, task_file, until};
 use crate::upload::{AuditUploader, OutputUploader, tasks};
-use crate::{Location, manifest};
+use crate::{Location, OutputSource, manifest};
 
 const GAP: Gap = proto::archive::gap(2, 1, 3..=4);
 
@@ -189,6 +189,24 @@ async fn a_failed_read_of_output_is_reported_and_loses_no_gap() {
     fixture.fake.supply().fails_reads = false;
     uploader.drain(&context, CLUSTER).await.unwrap();
     assert_eq!(column(&fixture, Stream::Gaps, "outputs"), json!([[1]]));
+}
+
+#[tokio::test]
+async fn logs_of_handlers_name_their_worker_and_do_not_depend_on_the_runner() {
+    let fixture = Fixture::new();
+    let worker = "web-1a2b3c4d".parse().ok();
+    let log = OutputPiece { worker, ..piece(2, 0, b"logged", true) };
+    fixture.fake.supply().pieces = vec![piece(1, 0, b"printed", true), log];
+    fixture.fake.supply().fails_reads = true;
+    let context = open(&fixture).await;
+    let mut runner = OutputUploader::new(OutputSource::Runner);
+    assert!(runner.drain(&context, CLUSTER).await.is_err());
+    OutputUploader::new(OutputSource::Workers).drain(&context, CLUSTER).await.unwrap();
+
+    // The clock has not advanced, but the second file needs a name of its own.
+    fixture.fake.supply().fails_reads = false;
+    runner.drain(&context, CLUSTER).await.unwrap();
+    assert_eq!(column(&fixture, Stream::Output, "node"), json!([["web-1a2b3c4d"], ["n1"]]));
 }
 
 #[tokio::test]

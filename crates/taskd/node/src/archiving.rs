@@ -75,6 +75,8 @@ fn create_default(directory: &Path) -> io::Result<()> {
 pub(crate) struct Sources {
     pub(crate) node_state: StateWatch,
     pub(crate) audit: Audit,
+    /// The logs that workers have sent to this node, also in earlier terms.
+    pub(crate) logs: dispatcher::LiveOutput,
     pub(crate) node: NodeId,
     /// Connections that no other component uses, because they run on the archive's thread.
     pub(crate) peers: Peers,
@@ -128,31 +130,46 @@ impl archive::Sources for Sources {
         Box::pin(async move { self.dispatcher()?.batch_archived(batch, rejected).await })
     }
 
-    fn output_backlog(&self, _source: OutputSource) -> BoxFuture<'_, Option<OutputBacklog>> {
-        Box::pin(async { self.node_state.runner()?.output_backlog().await })
-    }
-
-    fn unarchived_output(
-        &self,
-        _source: OutputSource,
-        bytes_max: usize,
-    ) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>> {
+    fn output_backlog(&self, source: OutputSource) -> BoxFuture<'_, Option<OutputBacklog>> {
         Box::pin(async move {
-            let Some(runner) = self.node_state.runner() else { return Ok(Vec::new()) };
-            runner.unarchived_output(bytes_max).await
-        })
-    }
-
-    fn output_archived(&self, _source: OutputSource, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if let Some(runner) = self.node_state.runner() {
-                runner.output_archived(ends).await;
+            match source {
+                OutputSource::Runner => self.node_state.runner()?.output_backlog().await,
+                OutputSource::Workers => Some(self.logs.backlog()),
             }
         })
     }
 
-    fn take_output_gap(&self, _source: OutputSource) -> BoxFuture<'_, Option<Gap>> {
-        Box::pin(async { self.node_state.runner()?.take_output_gap().await })
+    fn unarchived_output(
+        &self,
+        source: OutputSource,
+        bytes_max: usize,
+    ) -> BoxFuture<'_, io::Result<Vec<OutputPiece>>> {
+        Box::pin(async move {
+            match (source, self.node_state.runner()) {
+                (OutputSource::Runner, Some(runner)) => runner.unarchived_output(bytes_max).await,
+                (OutputSource::Runner, None) => Ok(Vec::new()),
+                (OutputSource::Workers, _) => Ok(self.logs.unarchived(bytes_max)),
+            }
+        })
+    }
+
+    fn output_archived(&self, source: OutputSource, ends: Vec<(AttemptId, u64, bool)>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match (source, self.node_state.runner()) {
+                (OutputSource::Runner, Some(runner)) => runner.output_archived(ends).await,
+                (OutputSource::Runner, None) => {}
+                (OutputSource::Workers, _) => self.logs.confirm(&ends),
+            }
+        })
+    }
+
+    fn take_output_gap(&self, source: OutputSource) -> BoxFuture<'_, Option<Gap>> {
+        Box::pin(async move {
+            match source {
+                OutputSource::Runner => self.node_state.runner()?.take_output_gap().await,
+                OutputSource::Workers => self.logs.take_gap(),
+            }
+        })
     }
 
     fn audit_after(

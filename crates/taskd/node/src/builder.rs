@@ -390,6 +390,7 @@ impl Builder {
             data_dir,
             audit,
             archive,
+            live_output: dispatcher::LiveOutput::default(),
             clock,
             network,
             promise_network,

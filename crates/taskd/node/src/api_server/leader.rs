@@ -32,6 +32,9 @@ impl ApiServer {
             Request::Wait { request, access, .. } => {
                 Response::Wait(Box::pin(history().wait(request, access)).await)
             }
+            Request::ReadStreams { request, access, .. } => {
+                Response::ReadStreams(Box::pin(history().read_streams(request, access)).await)
+            }
             Request::Watch { tasks, patience_ms, .. } => {
                 Response::Watch(Box::pin(history().watch(tasks, Duration::from_millis(patience_ms))).await)
             }

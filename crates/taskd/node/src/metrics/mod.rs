@@ -9,6 +9,7 @@
 //! | `snapshot` | [`Snapshot`]: the gauges at one point in time |
 //! | `workers` | The gauges of external workers |
 //! | `archive` | The gauges of the archive |
+//! | `output` | The metrics of live output |
 //! | `ensemble` | The gauges of the ZooKeeper servers |
 //! | `tables` | The gauges of the bounded tables |
 //! | `connections` | Open connections, by listener |
@@ -16,6 +17,7 @@
 mod archive;
 mod connections;
 mod ensemble;
+mod output;
 mod snapshot;
 mod tables;
 #[cfg(test)]
@@ -73,6 +75,7 @@ pub(crate) struct Sources {
     pub(crate) node_state: StateWatch,
     pub(crate) targets: tokio::sync::watch::Receiver<notify::Targets>,
     pub(crate) archive: Option<::archive::Handle>,
+    pub(crate) live_output: dispatcher::LiveOutput,
     pub(crate) failsafe: failsafe::Handle,
     pub(crate) zookeeper: crate::zookeeper::Monitor,
     pub(crate) gate: Gate,
@@ -106,6 +109,7 @@ impl Metrics {
         if sources.archive.is_some() {
             counters.archive.register(&mut node);
         }
+        node.register_collector(Box::new(output::Buffers(sources.live_output.clone())));
         sources.gate.requests().register(&mut node);
         let help = "Number of log lines dropped because the output was not read fast enough";
         node.register("log_lines_dropped", help, counters.log_lines_dropped.clone());

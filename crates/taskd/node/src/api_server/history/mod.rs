@@ -8,7 +8,8 @@
 //! |---|---|
 //! | `bulk` | bulk retries that include or report archived tasks |
 //! | `waits` | `watch` and `wait` |
-//! | `output` | the output of purged tasks and lost nodes |
+//! | `output` | the output of purged tasks and lost nodes, and archived logs of handlers |
+//! | `streams` | the streams of archived tasks |
 //! | `list` | lists that include the archive, and the recent runs of jobs |
 //! | `search` | searches that include the archive |
 //! | `values` | references to large values in results and in retried tasks |
@@ -17,6 +18,7 @@ mod bulk;
 mod list;
 mod output;
 mod search;
+mod streams;
 mod values;
 mod waits;
 

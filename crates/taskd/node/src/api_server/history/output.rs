@@ -1,7 +1,8 @@
-//! Output that the attempt's node no longer serves.
+//! Output that the attempt's node no longer serves, and logs of handlers that the leader does not have.
 
 use std::time::Duration;
 
+use archive::OutputSource;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::runner::OutputChunk;
 use proto::task::{Attempt, AttemptEnd, TaskView};
@@ -58,6 +59,11 @@ impl History {
                 let dropped = tokio::time::timeout(details_timeout(archive), dropped).await.ok().flatten();
                 Ok(dropped.filter(|it| it.offset < chunk.offset && !it.bytes.is_empty()).unwrap_or(chunk))
             }
+            Ok(chunk) if chunk.bytes.is_empty() && !chunk.complete && bytes_max > 0 => {
+                let archived = Box::pin(self.of_awaited(archive, &id, range));
+                let archived = tokio::time::timeout(details_timeout(archive), archived).await.ok().flatten();
+                Ok(archived.filter(|it| it.offset == offset && !it.bytes.is_empty()).unwrap_or(chunk))
+            }
             Err(missing) if missing.kind == ApiErrorKind::NotFound => {
                 Box::pin(self.of_missing(archive, id, range, missing)).await
             }
@@ -70,7 +76,18 @@ impl History {
         let task = self.live.show(id.to_owned()).await.ok()?;
         let attempt = attempt_of(&task, range.attempt).ok()?;
         let chunk = self.read(archive, &task, attempt, range).await.ok()??;
-        Some(OutputChunk { complete: chunk.complete && attempt.usage.is_some(), ..chunk })
+        Some(OutputChunk { complete: chunk.complete && recorded_bytes(attempt).is_some(), ..chunk })
+    }
+
+    /// Reads the log of an ended attempt, which a new leader awaits from the worker although an earlier leader
+    /// may have archived it.
+    async fn of_awaited(&self, archive: &archive::Handle, id: &str, range: Range) -> Option<OutputChunk> {
+        let task = match id.parse() {
+            Ok(id) => self.current(id).await.ok()??,
+            Err(_) => self.live.show(id.to_owned()).await.ok()?,
+        };
+        let attempt = attempt_of(&task, range.attempt).ok().filter(|attempt| attempt.output.is_some())?;
+        self.read(archive, &task, attempt, range).await.ok()?
     }
 
     /// Reads output after the dispatcher has failed with `missing`. That error is kept if the archive has nothing to add.
@@ -90,11 +107,21 @@ impl History {
             Err(message) if task.archived => return Err(ApiError::new(ApiErrorKind::NotFound, message)),
             Err(_) => return Err(missing),
         };
+        let is_on_worker = task.spec.rules().worker;
         let message = match self.read(archive, &task, attempt, range).await {
             Ok(Some(chunk)) => return Ok(chunk),
+            // The worker of an attempt without a recorded size was lost, or has sent no log.
+            Ok(None) if is_on_worker && attempt.end.is_some() && attempt.output.is_none() => {
+                return Ok(OutputChunk { offset: range.offset, bytes: Vec::new(), complete: true });
+            }
             Ok(None) if task.archived && has_corrupt_files(archive) => format!(
                 "task {} is archived, but the output of attempt {} is missing or incomplete; {CORRUPT_FILES}",
                 task.id, attempt.number
+            ),
+            Ok(None) if is_on_worker && attempt.end.is_some() => format!(
+                "the log of attempt {} of task {} is missing or incomplete: it has not reached the archive \
+                 (see taskd archive status), or it was deleted (see archive.retention_*)",
+                attempt.number, task.id
             ),
             Ok(None) if task.archived => format!(
                 "task {} is archived, but the output of attempt {} is missing or incomplete: node {} has \
@@ -103,7 +130,7 @@ impl History {
             ),
             Ok(None) => return Err(missing),
             Err(error) if task.archived => return Err(error),
-            Err(error) if attempt.started_ms.is_some() => {
+            Err(error) if is_on_worker || attempt.started_ms.is_some() => {
                 return Err(ApiError::new(error.kind, format!("{missing}; {error}")));
             }
             Err(error) => format!("{missing}; {error}"),
@@ -121,9 +148,9 @@ impl History {
         let is_silent = attempt.end.is_some() && SILENT_KINDS.contains(&task.spec.kind.as_str());
         let never_ran =
             attempt.started_ms.is_none() && matches!(attempt.end, Some(AttemptEnd::Failed { .. }));
-        if is_silent
-            || (never_ran && task.archived)
-            || attempt.usage.as_ref().is_some_and(|usage| usage.output_bytes <= offset)
+        let source = if task.spec.rules().worker { OutputSource::Workers } else { OutputSource::Runner };
+        if source == OutputSource::Runner && (is_silent || never_ran && task.archived)
+            || recorded_bytes(attempt).is_some_and(|bytes| bytes <= offset)
         {
             return Ok(Some(OutputChunk { offset, bytes: Vec::new(), complete: true }));
         }
@@ -131,19 +158,23 @@ impl History {
             return Ok(None);
         }
         let id = AttemptId { task: task.id, number: attempt.number };
-        let chunk = timed(
-            LOOKUP_TIMEOUT,
-            archive.output(id, attempt.clone(), archive::OutputSource::Runner, offset, bytes_max as usize),
-        );
+        let chunk =
+            timed(LOOKUP_TIMEOUT, archive.output(id, attempt.clone(), source, offset, bytes_max as usize));
         Ok(chunk.await?.and_then(|chunk| check_end(chunk, attempt, bytes_max)))
     }
+}
+
+/// Returns the final size of a command's output or of a handler's log, if the attempt's end has reported it.
+fn recorded_bytes(attempt: &Attempt) -> Option<u64> {
+    let of_command = attempt.usage.as_ref().map(|usage| usage.output_bytes);
+    of_command.or(attempt.output.as_ref().map(|sizes| sizes.log_bytes))
 }
 
 /// Marks a chunk as incomplete if the upload is shorter than the recorded output. Returns `None` if such a chunk is empty
 /// although bytes were requested.
 fn check_end(chunk: OutputChunk, attempt: &Attempt, bytes_max: u32) -> Option<OutputChunk> {
     let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
-    if attempt.usage.as_ref().is_none_or(|usage| usage.output_bytes <= end) {
+    if recorded_bytes(attempt).is_none_or(|bytes| bytes <= end) {
         return Some(chunk);
     }
     (bytes_max == 0 || !chunk.bytes.is_empty()).then_some(OutputChunk { complete: false, ..chunk })
@@ -155,11 +186,6 @@ fn attempt_of(task: &TaskView, number: u32) -> Result<&Attempt, String> {
     if job::is_run(&task.spec) {
         return Err(format!(
             "task {id} is a run, whose steps have their own output; see taskd job status {id}"
-        ));
-    }
-    if task.spec.rules().worker {
-        return Err(format!(
-            "task {id} ran on a worker, which keeps its own logs; see its result or its last error with taskd task logs {id}"
         ));
     }
     if latest == 0 {

@@ -22,10 +22,10 @@ const LOOKUP_TASKS_MAX: usize = 32;
 const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
 /// The results of a lookup, which omit the tasks for which there was no time or no room.
-struct Lookup<T> {
+pub(super) struct Lookup<T> {
     /// `None` for a task that is not in the archive.
-    found: BTreeMap<TaskId, Option<T>>,
-    error: Option<ApiError>,
+    pub(super) found: BTreeMap<TaskId, Option<T>>,
+    pub(super) error: Option<ApiError>,
 }
 
 impl History {
@@ -138,7 +138,7 @@ async fn restore(archive: &archive::Handle, mut views: Vec<TaskView>) -> Vec<Tas
 }
 
 /// Reads tasks in the order of `ids` until the time is up or the response is full.
-async fn lookup<T: serde::Serialize>(
+pub(super) async fn lookup<T: serde::Serialize>(
     archive: &archive::Handle,
     ids: &[TaskId],
     timeout: Duration,
@@ -198,7 +198,7 @@ fn is_expired(result: &TaskResult) -> bool {
 }
 
 /// Returns the view of a task as `watch` returns it: without its payload, result and earlier states.
-fn summary(archived: FinishedTask) -> TaskView {
+pub(super) fn summary(archived: FinishedTask) -> TaskView {
     let mut task = archived.task;
     task.spec.payload = Vec::new();
     TaskView { steps: Steps::default(), result: None, error: None, checkpoint: None, ..task }

@@ -27,6 +27,8 @@ const OVERLOAD_RETRIES_MAX: u32 = 6;
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest wait for the remaining output of a finished attempt.
 const REST_WITHIN: Duration = Duration::from_secs(5);
+/// The longest wait for the rest of a handler's log. The leader reports it as missing after at most 10 s.
+const LOG_WITHIN: Duration = Duration::from_secs(12);
 
 /// The output of one attempt, and the position up to which it was read.
 #[derive(Debug)]
@@ -152,10 +154,10 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Waits up to [`REST_WITHIN`] for the byte at `offset`. The end of a handler's attempt can overtake the
+    /// Waits up to [`LOG_WITHIN`] for the byte at `offset`. The end of a handler's attempt can overtake the
     /// last part of its log.
     async fn await_byte(&self, offset: u64) {
-        let deadline = Instant::now() + REST_WITHIN;
+        let deadline = Instant::now() + LOG_WITHIN;
         let mut backoff = BACKOFF;
         let is_pending = |chunk: OutputChunk| chunk.bytes.is_empty() && !chunk.complete;
         while self.chunk(offset, 1).await.is_ok_and(is_pending) && Instant::now() < deadline {
