@@ -28,7 +28,7 @@ impl Answer {
 }
 
 /// Sends a request. `headers` are whole lines, and replace `Host` if they have one.
-async fn open(address: &str, request: &str, headers: &[&str], body: &str) -> TcpStream {
+pub(crate) async fn open(address: &str, request: &str, headers: &[&str], body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let host = if headers.iter().any(|header| header.starts_with("Host:")) {
         String::new()
@@ -58,7 +58,7 @@ async fn ask(address: &str, request: &str, body: &str) -> Answer {
 }
 
 /// Reads until `text` has arrived, and returns everything read so far.
-async fn hear(stream: &mut TcpStream, text: &str) -> String {
+pub(crate) async fn hear(stream: &mut TcpStream, text: &str) -> String {
     let mut heard = Vec::new();
     let read = async {
         while !String::from_utf8_lossy(&heard).contains(text) {

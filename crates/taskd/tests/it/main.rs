@@ -43,6 +43,7 @@ mod node_faults;
 mod nodes;
 mod notify;
 mod operations;
+mod output;
 mod pid_1;
 mod planted;
 mod planted_tasks;

@@ -3,6 +3,8 @@
 mod bodies;
 mod connections;
 mod graphs;
+mod output;
+mod rpc;
 mod streams;
 mod values;
 
@@ -51,6 +53,8 @@ struct Node {
     encrypted: bool,
     /// Overrides the response to each read of output for which it returns `Some`.
     output: Option<OutputOverride>,
+    /// The time that each call takes.
+    delay: Duration,
 }
 
 impl Permits for Role {
@@ -121,6 +125,10 @@ fn answer(request: &ApiRequest) -> ApiResponse {
         ApiRequest::ScheduleOrder { .. } => ApiResponse::ScheduleOrder(Err(unknown())),
         ApiRequest::ConfigChange { .. } => ApiResponse::ConfigChange(Err(unknown())),
         ApiRequest::WorkerSync { .. } => ApiResponse::WorkerSync(Ok(Default::default())),
+        ApiRequest::WriteOutput { .. } => ApiResponse::WriteOutput(Ok(Default::default())),
+        ApiRequest::ReadStreams { request, .. } => {
+            ApiResponse::ReadStreams(Ok(output::events(request.readers.len())))
+        }
         ApiRequest::Wait { .. } => ApiResponse::Wait(Ok(Default::default())),
         ApiRequest::UploadValue { .. } | ApiRequest::WriteValue { .. } | ApiRequest::ReadValue { .. } => {
             values::answer(request)
@@ -144,6 +152,7 @@ impl Backend for Node {
 
     fn enter(&self, token: Option<String>, _: crate::Proxied) -> BoxFuture<'_, Result<Session, BadToken>> {
         let (asked, output) = (Arc::clone(&self.asked), self.output.clone());
+        let delay = self.delay;
         let calls = Calls::new(move |_, request| {
             let asked = Arc::clone(&asked);
             let output = output.as_ref().filter(|_| matches!(request, ApiRequest::Output { .. }));
@@ -154,6 +163,9 @@ impl Backend for Node {
                 let changes = matches!(&request, ApiRequest::Changes { .. });
                 let response = (!changes).then(|| output.unwrap_or_else(|| answer(&request)));
                 asked.lock().unwrap().push(request);
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
                 if waits {
                     std::future::pending::<()>().await;
                 }

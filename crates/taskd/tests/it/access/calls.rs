@@ -13,6 +13,7 @@ use proto::failures::{GroupAction, group_id};
 use proto::job::RunQuery;
 use proto::level::FinishUpgrade;
 use proto::operate::{Annotation, OperateOrder};
+use proto::output::{OutputAccess, OutputRequest, StreamPosition, StreamRequest};
 use proto::permit::{Action, Permit};
 use proto::rollback::AcceptRollback;
 use proto::schedule::ScheduleOrder;
@@ -152,6 +153,26 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
                 via,
                 session: Session { id: Incarnation::from_u128(1), principal: None },
                 request: SyncRequest { leaving: true, ..SyncRequest::default() },
+            },
+            Operator,
+        ),
+        (
+            ApiRequest::WriteOutput {
+                via,
+                session: Session { id: Incarnation::from_u128(1), principal: None },
+                request: OutputRequest::default(),
+            },
+            Operator,
+        ),
+        // The error for a task of another owner is in its page. The node overwrites the claimed access.
+        (
+            ApiRequest::ReadStreams {
+                via,
+                request: StreamRequest {
+                    readers: vec![StreamPosition { id: task, after: None }],
+                    wait_ms: 0,
+                },
+                access: OutputAccess::all(),
             },
             Operator,
         ),

@@ -6,30 +6,31 @@ use serde_json::{Value, json};
 use super::{Answer, ask_with};
 use crate::support::{Cluster, SOON, free_addresses, run};
 
+pub(crate) const SESSION: &str = "00112233445566778899aabbccddeeff";
 const SYNC: &str = "POST /v1/workers/00112233445566778899aabbccddeeff/sync";
 
 /// An HTTP client of one node, with an optional token.
 #[derive(Clone, Copy)]
-struct Caller<'a>(&'a str, Option<&'a str>);
+pub(crate) struct Caller<'a>(pub(crate) &'a str, pub(crate) Option<&'a str>);
 
 impl Caller<'_> {
-    async fn ask(self, request: &str, body: Value) -> Answer {
+    pub(crate) async fn ask(self, request: &str, body: Value) -> Answer {
         let header = self.1.map(|token| format!("Authorization: Bearer {token}"));
         let body = if body.is_null() { String::new() } else { body.to_string() };
         ask_with(self.0, request, header.as_deref().as_slice(), &body).await
     }
 
-    async fn get(self, path: &str) -> Answer {
+    pub(crate) async fn get(self, path: &str) -> Answer {
         self.ask(&format!("GET {path}"), Value::Null).await
     }
 
-    async fn submit(self, task: Value) -> String {
+    pub(crate) async fn submit(self, task: Value) -> String {
         let accepted = self.ask("POST /v1/tasks", task).await;
         assert_eq!(accepted.status, 201, "{accepted:?}");
         accepted.json()["id"].as_str().unwrap().to_owned()
     }
 
-    async fn wait(self, id: &str) -> Value {
+    pub(crate) async fn wait(self, id: &str) -> Value {
         let finished = self.ask("POST /v1/tasks/wait", json!({ "ids": [id], "wait_ms": 25_000 })).await;
         assert_eq!(finished.status, 200, "{finished:?}");
         finished.json()["tasks"][0].clone()
@@ -37,14 +38,14 @@ impl Caller<'_> {
 }
 
 /// A worker for the kind `shop.charge`.
-struct Worker<'a> {
-    caller: Caller<'a>,
-    seq: u64,
+pub(crate) struct Worker<'a> {
+    pub(crate) caller: Caller<'a>,
+    pub(crate) seq: u64,
 }
 
 impl Worker<'_> {
     /// Repeats a sync with the additional `fields` until it succeeds.
-    async fn sync(&mut self, mut fields: Value) -> Value {
+    pub(crate) async fn sync(&mut self, mut fields: Value) -> Value {
         fields["name"] = "web".into();
         fields["kinds"] = json!(["shop.charge"]);
         fields["slots"] = 1.into();
@@ -62,7 +63,7 @@ impl Worker<'_> {
     }
 
     /// Waits for an assignment and returns it.
-    async fn next(&mut self) -> Value {
+    pub(crate) async fn next(&mut self) -> Value {
         let assigned = async {
             loop {
                 if let Some(start) = self.sync(json!({ "wait_ms": 2_000 })).await["starts"].get(0) {
@@ -73,13 +74,13 @@ impl Worker<'_> {
         tokio::time::timeout(SOON, assigned).await.expect("an assignment")
     }
 
-    async fn end(&mut self, start: &Value, mut end: Value) {
+    pub(crate) async fn end(&mut self, start: &Value, mut end: Value) {
         end["attempt"] = start["attempt"].clone();
         assert_eq!(self.sync(json!({ "ends": [end] })).await["acknowledged"], json!([start["attempt"]]));
     }
 }
 
-fn charge() -> Value {
+pub(crate) fn charge() -> Value {
     json!({ "kind": "shop.charge", "worker": true, "payload": "[7]" })
 }
 

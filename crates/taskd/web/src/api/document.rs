@@ -65,6 +65,7 @@ fn document() -> Value {
     let schemas = document["components"]["schemas"].as_object_mut().expect("schemas");
     inputs(schemas);
     large_values(schemas);
+    reader_error(schemas);
     generators::name_variants(schemas);
     // openapi-python-client confuses a class with a field of the same name, unless a title gives the class another one.
     for (name, title) in [
@@ -173,6 +174,15 @@ fn large_values(schemas: &mut Map<String, Value>) {
         schemas["TaskView"]["properties"][name] =
             json!({ "$ref": "#/components/schemas/LargeValue", "description": description });
     }
+}
+
+/// Describes the error in the page of a stream's reader, whose type has no schema.
+fn reader_error(schemas: &mut Map<String, Value>) {
+    let text = json!({ "type": "string" });
+    let error = &mut schemas["StreamPage"]["properties"]["error"];
+    error["type"] = "object".into();
+    error["required"] = json!(["kind", "message"]);
+    error["properties"] = json!({ "kind": text, "message": text, "code": text });
 }
 
 /// Returns the paths outside `/v1`: health checks, metrics and this document.

@@ -88,15 +88,20 @@ async fn health_checks_get_through_when_every_slot_is_taken() {
     assert!(!is_closed(&mut stream).await);
 }
 
-/// Sends a sync or a wait that keeps the connection open, and returns the status.
-async fn poll(client: &mut DuplexStream, path: &str, token: &str) -> u16 {
-    let body = r#"{"seq":1,"name":"w","kinds":[],"slots":1,"ids":[]}"#;
+/// Sends a long poll of any kind that keeps the connection open, and returns the status.
+pub(super) async fn poll(client: &mut DuplexStream, path: &str, token: &str) -> u16 {
+    let body = r#"{"seq":1,"name":"w","kinds":[],"slots":1,"ids":[],"pieces":[],"readers":[]}"#;
+    post(client, path, token, body, "}").await
+}
+
+/// Sends a request that keeps the connection open, reads the response up to `until`, and returns the status.
+pub(super) async fn post(client: &mut DuplexStream, path: &str, token: &str, body: &str, until: &str) -> u16 {
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n{JSON}\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     client.write_all(request.as_bytes()).await.unwrap();
-    hear(client, "}").await[9..12].parse().unwrap()
+    hear(client, until).await[9..12].parse().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
