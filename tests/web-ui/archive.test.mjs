@@ -52,7 +52,10 @@ test("a purged task is found by date, its output is searched, and its trend is d
   await api("tasks", { kind: "django", worker: true, name: "shop.tasks.send_mail" });
   const sync = (fields) => api(`workers/${"1".repeat(32)}/sync`, { name: "web", kinds: ["django"], slots: 1, ...fields });
   const { starts } = await sync({ seq: 1, wait_ms: 2_000 });
-  await sync({ seq: 2, ends: [{ attempt: starts[0].attempt, outcome: "succeeded" }] });
+  const [{ attempt }] = starts;
+  const piece = { attempt, channel: "log", offset: 0, text: "mail sent\n" };
+  await api(`workers/${"1".repeat(32)}/output`, { name: "web", pieces: [piece] });
+  await sync({ seq: 2, ends: [{ attempt, outcome: "succeeded", output: { log_bytes: piece.text.length } }] });
 
   const script = `echo 'early Needle.*'; seq 1500; printf 'nee\\033[31mdle.*\\033[0m <b>bold</b>\\n'; seq 200; echo 'NEEDLE.* needle'; exit 1`;
   const { id } = await api("tasks", { name: "report", argv: ["sh", "-c", script] });
@@ -62,6 +65,9 @@ test("a purged task is found by date, its output is searched, and its trend is d
     await submit(page, url, [["filler", ["true"]]]);
   }
   const { finished_ms } = await api(`tasks/${id}`);
+
+  await page.goto(`${url}#task?id=${attempt.task}`);
+  await page.locator("article:has(header .tag) #output", { hasText: "mail sent" }).waitFor();
 
   await page.goto(`${url}#tasks?q=report`);
   await page.getByText("No matching tasks.").waitFor();

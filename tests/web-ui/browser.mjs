@@ -23,8 +23,9 @@ export async function open() {
     mock,
     /** The address of a scene; a node has only one. */
     at: (scene) => (real ? TASKD_PAGE.replace(/\/*$/, "/") : `${mock.url}/${scene}/`),
-    /** A page at `url`, with everything that went wrong in `page.wrong`, and every error on the console in `page.consoleErrors`. */
-    async page(url, { token = TASKD_PAGE_TOKEN, ...options } = {}) {
+    /** A page at `url`, with everything that went wrong in `page.wrong`, and every error on the console in `page.consoleErrors`.
+     * The page is ready when the selector `ready` matches. */
+    async page(url, { token = TASKD_PAGE_TOKEN, ready = "#sentence, main h1", ...options } = {}) {
       const context = await browser.newContext({ viewport: { width: 1400, height: 900 }, ...options });
       context.setDefaultTimeout(10_000);
       if (token) await context.request.post(new URL("v1/login", url).href, { data: { token } });
@@ -35,7 +36,7 @@ export async function open() {
       page.consoleErrors = [];
       page.on("console", (message) => message.type() === "error" && page.consoleErrors.push(`${message.text()} (${message.location().url})`));
       await page.goto(url);
-      await page.locator("#sentence, main h1").first().waitFor();
+      await page.locator(ready).first().waitFor();
       return page;
     },
     /** Does `work`, and returns the longest time in ms for which it kept the page's thread busy. It is processor time, so that other

@@ -64,8 +64,9 @@ export const put = async (path, body) => (await ask(path, { method: "PUT", heade
 /** Sends a DELETE request. */
 export const remove = async (path) => (await ask(path, { method: "DELETE" }, 3 * PATIENCE)).json();
 
-/** The output of an attempt as a stream of text. An interrupted connection is resumed at the last position received. `onStart` is
- * called with the offset of the first byte. */
+/** The output of an attempt as a stream of `{ text, end }`, where `end` is the offset after the text. An
+ * interrupted connection is resumed at the last position received. `onStart` is called with the offset of the
+ * first byte. */
 export async function stream(path, query, signal, onStart) {
   const chunks = resuming(`${path}?${new URLSearchParams(query)}`, signal, onStart);
   return new ReadableStream({
@@ -85,7 +86,7 @@ async function* resuming(path, signal, onStart) {
         if (event === "end") return;
         if (event !== "output") continue;
         [last, failures] = [id, 0];
-        yield JSON.parse(data).text;
+        yield { text: JSON.parse(data).text, end: Number(id.split(".")[1]) };
       }
       throw new Error("the connection was closed");
     } catch (error) {

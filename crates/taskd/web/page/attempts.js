@@ -4,7 +4,7 @@ import { now } from "./api.js";
 import { searchField } from "./find.js";
 import { bytes, clock, end, firstLine, precise, span, succeeded } from "./format.js";
 import { snoozed } from "./messages.js";
-import { partialRemark } from "./output.js";
+import { partialRemark, shownUpTo } from "./output.js";
 import { bar, head, last, named, words } from "./parts.js";
 import { delegated, granted, s } from "./store.js";
 import { result } from "./values.js";
@@ -50,14 +50,21 @@ export function tries({ submitted_ms, finished_ms, attempts, spec }) {
   </table>`;
 }
 
-/** @type {(task: TaskView) => Html} */
-const output = ({ id, attempts }) => html`<section>
-  <h2>Output ${attempts.slice(-9).map(({ number }) => html`<button class="quiet" data-do="try" value=${number}
-    aria-pressed=${number === chosen(attempts) ? "true" : "false"}>attempt ${number}</button>`)}
+/** @type {(attempts: Attempt[]) => Html[]} */
+const selector = (attempts) => attempts.slice(-9).map(({ number }) => html`<button class="quiet" data-do="try"
+  value=${number} aria-pressed=${number === chosen(attempts) ? "true" : "false"}>attempt ${number}</button>`);
+
+/** The heading, the search field and the pane that `output.js` fills.
+ * @type {(task: TaskView, name: string, placeholder?: string) => Html} */
+const pane = ({ id, attempts }, name, placeholder = "") => html`
+  <h2>${name} ${selector(attempts)}
     <a class="raw" href="v1/tasks/${id}/output?attempt=${chosen(attempts)}" target="_blank">View raw output</a></h2>
   <div class="find">${searchField()} ${partialRemark()}</div>
-  <pre id="output" tabindex="0" role="region" aria-label="Output of attempt ${chosen(attempts)}"></pre>
-</section>`;
+  <pre id="output" tabindex="0" role="region" aria-label="${name} of attempt ${chosen(attempts)}"
+    data-placeholder=${placeholder}></pre>`;
+
+/** @type {(task: TaskView) => Html} */
+const output = (task) => html`<section>${pane(task, "Output")}</section>`;
 
 /** @type {(id: string, name: string, content: unknown) => Html} */
 const box = (id, name, content) => html`<pre id=${id} class="outcome" tabindex="0" role="region" aria-label=${name}>${content}</pre>`;
@@ -65,19 +72,67 @@ const box = (id, name, content) => html`<pre id=${id} class="outcome" tabindex="
 /** @type {(text: string) => (Html | string)[]} */
 const colored = (text) => new Decoder().decode(text).map(({ text, style }) => (style ? html`<span class=${style.classes} .style=${style.css}>${text}</span>` : text));
 
-/** The error of a worker task.
+/** @typedef {{ isRunning: boolean, isLost: boolean, isSilent: boolean, size: number,
+ *   offset: number | null }} LogState */
+
+const LOG_REQUIREMENTS = "Handlers send their logs only with edition 0.7 or later, and with log capture.";
+
+/** @type {(text: string) => Html} */
+const note = (text) => html`<p class="log-note dim">${text}</p>`;
+
+/** Returns what is known about the log of the chosen attempt. `offset` is null until reading has ended.
+ * @type {(task: TaskView) => LogState} */
+function logOf({ id, attempts }) {
+  const attempt = attempts.find(({ number }) => number === chosen(attempts));
+  const how = attempt?.end;
+  const size = attempt?.output?.log_bytes ?? 0;
+  // A worker reports the size of the log with the attempt's end, unless the worker was lost.
+  const isLost = !attempt?.output && typeof how === "object" && Boolean(how?.lost);
+  const isSilent = Boolean(how) && !isLost && size === 0;
+  return { isRunning: !how, isLost, isSilent, size, offset: shownUpTo(id, attempt?.number) };
+}
+
+/** The log of a handler's attempt, or the reason why there is none.
  * @type {(task: TaskView) => Html} */
-const workerError = ({ error }) => html`<section>
-  ${error?.type || error?.message || error?.traceback ? html`<h2>Error</h2> <p class="outcome">${named([error.type, error.message].filter(Boolean).join(": "))}</p>
-    ${error.traceback ? box("traceback", "Traceback", colored(error.traceback)) : nothing}` : nothing}
-  ${error?.log ? html`<h2>Last log records</h2> ${box("log-records", "Last log records", colored(error.log))}` : html`<p class="dim">Workers keep their own logs.</p>`}
-</section>`;
+function log(task) {
+  const { isRunning, isLost, isSilent, size, offset } = logOf(task);
+  if (isSilent) {
+    return html`<section><h2>Log ${task.attempts.length > 1 ? selector(task.attempts) : nothing}</h2>
+      ${note(`This attempt sent no log. ${LOG_REQUIREMENTS}`)}</section>`;
+  }
+  return html`<section>
+    ${pane(task, "Log", isRunning ? `Nothing has been logged yet. ${LOG_REQUIREMENTS}` : "")}
+    ${isLost ? note("This attempt was lost, so the end of its log may be missing.") : nothing}
+    ${offset && offset < size ? note("The end of this log is missing.") : nothing}
+  </section>`;
+}
+
+/** The error of a worker task. Its stored log records are shown unless the log contains them.
+ * @type {(task: TaskView) => Html} */
+function workerError(task) {
+  const { type, message, traceback, log: records } = task.error ?? {};
+  const { isSilent, size, offset } = logOf(task);
+  const isUnavailable = isSilent || !mayReadOutput(task) || (offset !== null && offset < size);
+  const isInLog = !isUnavailable && task.attempts.some(({ output }) => output?.log_bytes);
+  return html`${type || message || traceback ? html`<section>
+      <h2>Error</h2> <p class="outcome">${named([type, message].filter(Boolean).join(": "))}</p>
+      ${traceback ? box("traceback", "Traceback", colored(traceback)) : nothing}</section>` : nothing}
+    ${records && !isInLog ? html`<section>
+      <h2>Last log records</h2>
+      ${box("log-records", "Last log records", colored(records))}</section>` : nothing}`;
+}
 
 /** An `approve` grant shows the runs of other owners, but not their output.
- * @type {(task: TaskView) => Html} */
-const permittedOutput = (task) => (delegated() && task.spec.owner !== s.me?.who && !granted(task.spec.rules?.step?.job ?? "", "view")
-  ? html`<section><p class="dim">Reading the output of this run requires a <code>view</code> grant.</p></section>` : output(task));
+ * @type {(task: TaskView) => boolean} */
+const mayReadOutput = ({ spec }) =>
+  !delegated() || spec.owner === s.me?.who || granted(spec.rules?.step?.job ?? "", "view");
 
-/** The output, result and error of a task that has at least one attempt.
- * @type {(view: TaskView) => Html} */
-export const outcome = (view) => (view.spec.rules?.worker ? html`${result(view)} ${workerError(view)}` : html`${permittedOutput(view)} ${result(view)}`);
+/** The output or log, the result and the error of a task that has at least one attempt.
+ * @type {(task: TaskView) => Html} */
+export function outcome(task) {
+  const onWorker = task.spec.rules?.worker;
+  return html`${mayReadOutput(task) ? (onWorker ? log : output)(task)
+    : html`<section>
+      <p class="dim">Reading the output of this run requires a <code>view</code> grant.</p></section>`}
+    ${result(task)} ${onWorker ? workerError(task) : nothing}`;
+}

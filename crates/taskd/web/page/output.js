@@ -2,6 +2,7 @@
 import { Decoder } from "./ansi.js";
 import { stream } from "./api.js";
 import { searchIn } from "./find.js";
+import { bytes } from "./format.js";
 import { draw } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 
@@ -13,20 +14,27 @@ const LINE_MAX = 100_000; // characters after which a line is broken
 const BLOCK = 8_000; // characters that are laid out together
 const PACE = 60; // ms between two writes
 const SLICE_MS = 20; // of decoding, after which the browser can handle input again
+const REMARK = { classes: "dim", css: "" }; // the style of text that is not output
 
 let shown = ""; // task and try
 let running = null; // aborts the stream
 let box = null;
 let expanded = ""; // the task and try whose earlier output was requested
 let partial = false; // true if the pane lacks the beginning of the output
+let finalOffset = null; // the offset at which reading has completed or failed
 
-/** Shows the output of a try in `element`; does nothing while it is shown already. */
+/** Returns the offset at which the shown output of this attempt ends, or null while it is being read. */
+export const shownUpTo = (id, attempt) => (shown === `${id} ${attempt}` ? finalOffset : null);
+
+/** Shows the output of an attempt in `element`, unless it is shown already. Until there is output, the pane
+ * contains the text of its attribute `data-placeholder`. */
 export function show(element, id, attempt) {
   const key = element ? `${id} ${attempt}` : "";
   if (key === shown && element === box) return;
   running?.abort();
   [shown, box, running] = [key, element, null];
   if (expanded !== key) expanded = "";
+  finalOffset = null;
   setPartial(false);
   element?.replaceChildren();
   searchIn(element, []);
@@ -52,14 +60,19 @@ export const partialRemark = () => (!partial ? nothing : html`<span class="parti
 async function read(element, id, attempt, signal) {
   const writer = new Writer(element, expanded ? EXPANDED_MAX : KEPT_MAX, signal);
   element.classList.toggle("expanded", Boolean(expanded));
+  const encoder = new TextEncoder();
+  let offset = null;
   try {
     const query = { attempt, follow: 1, ...(!expanded && { tail: TAIL }) };
-    const text = await stream(`tasks/${id}/output`, query, signal, (offset) => setPartial(offset > 0));
-    const reader = text.getReader();
+    const chunks = await stream(`tasks/${id}/output`, query, signal, (first) => setPartial(first > 0));
+    const reader = chunks.getReader();
     let busy = 0;
     for (let { done, value } = await reader.read(); !done && !signal.aborted; { done, value } = await reader.read()) {
       const began = performance.now();
-      writer.add(value);
+      const missing = offset === null ? 0 : value.end - offset - encoder.encode(value.text).length;
+      if (missing > 0) writer.addGap(missing);
+      writer.add(value.text);
+      offset = value.end;
       busy += performance.now() - began;
       if (busy > SLICE_MS) busy = await new Promise((resolve) => setTimeout(resolve, 0, 0));
     }
@@ -67,7 +80,13 @@ async function read(element, id, attempt, signal) {
   } catch (error) {
     if (!signal.aborted) writer.end(`${writer.any ? "The output stream was interrupted" : "Cannot read the output"}: ${error.message}`);
   }
+  if (signal.aborted) return;
+  finalOffset = offset ?? 0;
+  draw();
 }
+
+const remarkNode = (text) =>
+  Object.assign(document.createElement("div"), { className: "remark dim", textContent: text });
 
 const emptyLine = () => ({ pieces: [], size: 0 });
 
@@ -105,11 +124,22 @@ class Writer {
     this.#timer ||= setTimeout(() => this.#write(), PACE);
   }
 
+  /** Marks missing output with a line of its own. */
+  addGap(size) {
+    this.any = true;
+    this.#decoder = new Decoder();
+    if (this.#line.size > 0) this.#put("\n", null);
+    this.#put(`[${bytes(size)} of output was discarded here]`, REMARK);
+    this.#put("\n", null);
+  }
+
   /** Writes what is left, and a remark. */
   end(remark) {
     clearTimeout(this.#timer);
     this.#write();
-    if (remark && !this.signal.aborted) this.element.append(Object.assign(document.createElement("div"), { className: "dim", textContent: remark }));
+    if (this.signal.aborted) return;
+    if (!this.any) this.last.replaceChildren();
+    if (remark) this.element.append(remarkNode(remark));
   }
 
   #put(text, style) {
@@ -146,6 +176,7 @@ class Writer {
     }
     for (const { node, lines } of this.#blocks.filter((block) => block.version === version)) node.style.setProperty("--lines", lines);
     this.last.replaceChildren(...this.#line.pieces.map(toNode));
+    if (!this.any && element.dataset.placeholder) this.last.append(remarkNode(element.dataset.placeholder));
     for (const { node } of this.#dropOldest(this.#blocks)) node.remove();
     if (follows) element.scrollTop = element.scrollHeight;
     if (this.#dropped) setPartial(true);

@@ -31,6 +31,7 @@ interface Attempt {
   end?: AttemptEnd | null;
   leftovers?: { count: number; names: string[] } | null;
   usage?: { cpu_ms: number; peak_memory_bytes: number } | null;
+  output?: { log_bytes: number; stream_bytes: number } | null;
 }
 
 interface TaskSpec {

@@ -68,6 +68,7 @@ declare module "*/orders.js" {
 
 declare module "*/output.js" {
   export function partialRemark(): Html;
+  export function shownUpTo(id: string, attempt: number | undefined): number | null;
 }
 
 declare module "*/parts.js" {
