@@ -23,6 +23,10 @@ export default defineConfig(
   // tsc reports undefined names, and it knows the browser's globals.
   { files: ["crates/taskd/web/page/**/*.js"], rules: { "no-undef": "off" } },
   {
+    files: ["examples/chat/static/*.js"],
+    languageOptions: { globals: { document: "readonly", EventSource: "readonly", fetch: "readonly" } },
+  },
+  {
     files: ["tests/web-ui/**/*.mjs"],
     languageOptions: { globals: Object.fromEntries(PAGE_TEST_GLOBALS.map((name) => [name, "readonly"])) },
     rules: { "@typescript-eslint/no-unused-vars": ["error", { ignoreRestSiblings: true }] },

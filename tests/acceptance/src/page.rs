@@ -12,7 +12,7 @@ use harness::{Interrupt, process};
 use serde::Deserialize;
 use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
-use tooling::{install, shell};
+use tooling::{install, sdk, shell};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
@@ -34,13 +34,16 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     with_cluster(cluster, |cluster| with_archive(cluster, &tests))?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_tokens(cluster, &tests, &WITH_TOKENS))?;
+    let cluster = single_node(args).prepare(workspace, &interrupt)?;
+    with_cluster(cluster, |cluster| with_python(workspace, cluster, &tests))?;
     let cluster = args.plan(Profile::Dev).start(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| against(cluster, &tests))?;
     println!("all tests of the web UI passed");
     Ok(())
 }
 
-/// Runs only the smoke test, and the tests of the incident controls, the overview and an approval.
+/// Runs only the smoke test, and the tests of the incident controls, the overview, an approval, handlers'
+/// logs and the chat example.
 pub(crate) fn smoke(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let (tests, interrupt) = prepare(workspace)?;
     with_cluster(single_node(args).start(workspace, &interrupt)?, |cluster| {
@@ -50,7 +53,9 @@ pub(crate) fn smoke(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
         test(&tests, "operator.test.mjs", &[("TASKD_PAGE", &page)])
     })?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
-    with_cluster(cluster, |cluster| with_tokens(cluster, &tests, &[APPROVAL]))
+    with_cluster(cluster, |cluster| with_tokens(cluster, &tests, &[APPROVAL]))?;
+    let cluster = single_node(args).prepare(workspace, &interrupt)?;
+    with_cluster(cluster, |cluster| with_python(workspace, cluster, &tests))
 }
 
 /// Runs only the tests of users who log in with tokens.
@@ -89,13 +94,31 @@ fn define_jobs(cluster: &Cluster, tests: &Path) -> Result<String> {
     Ok(format!("http://{}/", node.http()))
 }
 
-/// Starts the node with an archive and the lowest retention, and runs the test that finds a purged task.
-fn with_archive(cluster: &mut Cluster, tests: &Path) -> Result<()> {
+/// Configures an archive for a node that has not started.
+fn add_archive(cluster: &mut Cluster) -> Result<()> {
     let archive = cluster.dir().join("archive");
     fs::create_dir(&archive).with_context(|| format!("failed to create {}", archive.display()))?;
     cluster.nodes[0].configure(|config| {
         config.set_quoted("archive.url", &archive);
         config.set_quoted("archive.flush_interval", "1s");
+    })
+}
+
+/// Starts the node with an archive, and runs the tests that start Python workers.
+fn with_python(workspace: &Workspace, cluster: &mut Cluster, tests: &Path) -> Result<()> {
+    let python = sdk::chat_python(workspace)?.to_string_lossy().into_owned();
+    add_archive(cluster)?;
+    cluster.start(READY_WITHIN)?;
+    let page = format!("http://{}/", cluster.nodes[0].http());
+    let variables = [("TASKD_PAGE", page.as_str()), ("TASKD_PYTHON", python.as_str())];
+    test(tests, "logs.test.mjs", &variables)?;
+    test(tests, "chat.test.mjs", &variables)
+}
+
+/// Starts the node with an archive and the lowest retention, and runs the test that finds a purged task.
+fn with_archive(cluster: &mut Cluster, tests: &Path) -> Result<()> {
+    add_archive(cluster)?;
+    cluster.nodes[0].configure(|config| {
         // A limit on the count would spare the only run of a job, which is within its share.
         config.set_quoted("tasks.retention_age", "1s");
         config.set("tasks.failed_retention_count", "0");

@@ -17,6 +17,8 @@ pub const PYTHON: &str = "clients/python";
 pub const TYPESCRIPT: &str = "clients/typescript";
 /// The directory of the Python examples for agent frameworks.
 pub const PYTHON_AGENTS: &str = "examples/agents/python";
+/// The directory of the example that streams a chat to a browser.
+pub const CHAT: &str = "examples/chat";
 
 /// The files and directories that the TypeScript build reads.
 const INPUTS: [&str; 7] =
@@ -31,6 +33,11 @@ pub fn python(workspace: &Workspace) -> Result<PathBuf> {
 /// because Sentry would instrument them in the SDK's own tests.
 pub fn agents_python(workspace: &Workspace) -> Result<PathBuf> {
     install::virtual_env(workspace, &format!("{PYTHON_AGENTS}/requirements.txt"), "agents")
+}
+
+/// Returns the interpreter of an environment with the packages of the chat example.
+pub fn chat_python(workspace: &Workspace) -> Result<PathBuf> {
+    install::virtual_env(workspace, &format!("{CHAT}/requirements.txt"), "chat")
 }
 
 /// Builds the Python SDK's wheel in `output`, and returns its path. Installs only the build backend.

@@ -18,6 +18,7 @@ const PYTHON: &[&str] = &[
     "clients/python",
     "etc/container",
     "examples/agents",
+    sdk::CHAT,
     "examples/fulfillment",
     "examples/orders",
     "examples/workflows/python",
@@ -25,6 +26,7 @@ const PYTHON: &[&str] = &[
     "tests/conformance/cron",
     "tests/conformance/interop/python",
     "tests/conformance/keepalived",
+    "tests/web-ui",
     "tests/workers",
 ];
 /// The projects that mypy checks in strict mode. Their `pyproject.toml` selects the files.
@@ -37,6 +39,7 @@ const JAVASCRIPT: &[&str] = &[
     "crates/taskd/web/page",
     PAGE_TYPES,
     AGENT_EXAMPLE,
+    sdk::CHAT,
     "examples/workflows/typescript",
     "tests/bench/scripts",
     "tests/conformance/interop/typescript",
@@ -87,13 +90,20 @@ fn mypy(workspace: &Workspace) -> Result<()> {
             command.arg("--cache-dir").arg(workspace.target.join("mypy")),
         )?;
     }
-    let mut command = Command::new(&python);
-    command.current_dir(workspace.root.join(sdk::PYTHON_AGENTS)).args(["-m", "mypy", "--no-error-summary"]);
-    command.arg("--python-executable").arg(sdk::agents_python(workspace)?);
-    shell::run(
-        &format!("mypy in {}", sdk::PYTHON_AGENTS),
-        command.arg("--cache-dir").arg(workspace.target.join("mypy-agents")),
-    )
+    // These examples have environments of their own.
+    for (project, packages, cache) in [
+        (sdk::PYTHON_AGENTS, sdk::agents_python(workspace)?, "mypy-agents"),
+        (sdk::CHAT, sdk::chat_python(workspace)?, "mypy-chat"),
+    ] {
+        let mut command = Command::new(&python);
+        command.current_dir(workspace.root.join(project)).args(["-m", "mypy", "--no-error-summary"]);
+        command.arg("--python-executable").arg(packages);
+        shell::run(
+            &format!("mypy in {project}"),
+            command.arg("--cache-dir").arg(workspace.target.join(cache)),
+        )?;
+    }
+    Ok(())
 }
 
 fn tsc(workspace: &Workspace) -> Result<()> {

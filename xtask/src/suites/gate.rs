@@ -17,7 +17,7 @@ pub(super) const GATE: &[Suite] = &[
     suite("gate-network", 1, 100, Own, "faults --dev --faults 6",
         "Six random network and node faults"),
     suite("gate-page", 2, 100, Own, "acceptance page --smoke",
-        "Smoke test of the web UI in Chromium"),
+        "Smoke test of the web UI and the chat example in Chromium"),
     suite("gate-tests", 15, ALONE, Own, "test --all --skip-short --sample",
         "The tests that are neither short nor long"),
 ];
