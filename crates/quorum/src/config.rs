@@ -41,8 +41,8 @@ pub struct Options {
     pub serve_deadline: Duration,
     /// Time for which a node may not claim leadership after it has failed as a leader.
     pub hold_down: HoldDown,
-    /// Largest permitted difference between this node's clock and the majority's, or else the ZooKeeper servers'.
-    /// If it is larger, the node leads only if no other can.
+    /// Largest permitted difference between this node's clock and the majority's, or else the ZooKeeper
+    /// servers'. If it is larger, the node leads only if no other can.
     pub clock_offset_max: Duration,
     /// Receives each setting of the wall clock that is within `clock_offset_max`.
     pub verified_clock: VerifiedSetting,

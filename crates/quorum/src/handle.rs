@@ -127,8 +127,8 @@ impl Handle {
         self.update_reported(|reported| reported.slow_link = is_slow);
     }
 
-    /// Sets the time on which a majority of the nodes agree. While there is one, it replaces ZooKeeper's clock
-    /// as the reference for this node's clock.
+    /// Sets the time on which a majority of the nodes agree. While there is one, it replaces ZooKeeper's
+    /// clock as the reference for this node's clock.
     pub fn set_majority_clock(&self, majority: Option<clock::Setting>) {
         self.update_reported(|reported| reported.majority_clock = majority);
     }

@@ -1,5 +1,6 @@
-//! Decides whether this node's wall clock is skewed. The reference is the majority of the nodes' clocks if the
-//! daemon [reports](crate::Handle::set_majority_clock) one, and otherwise the coordination service's clock.
+//! Decides whether this node's wall clock is skewed. The reference is the majority of the nodes' clocks if
+//! the daemon [reports](crate::Handle::set_majority_clock) one, and otherwise the coordination service's
+//! clock.
 //!
 //! Schedules use the leader's wall clock, so a node whose clock is skewed should not lead while another node can. Neither
 //! elections nor leases depend on a wall clock: skew only ranks a node last among the candidates.
@@ -255,7 +256,8 @@ mod tests {
 
     #[test]
     fn a_majority_overrules_the_coordination_service() {
-        // The clocks of this node, the service and the majority, and the offsets of this node and the service.
+        // The clocks of this node, the service and the majority, and the offsets of this node and the
+        // service.
         let rows = [
             (0, 0, Some(0), None, None),
             (0, 10, Some(0), None, Some(10)),

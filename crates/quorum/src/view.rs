@@ -257,9 +257,11 @@ pub struct View {
     /// Milliseconds by which this node's clock is ahead of the reference, or behind if negative. `None` while
     /// the difference is permitted.
     pub clock_off_ms: Option<i64>,
-    /// True if the reference is a majority of the nodes' clocks, and false if it is the ZooKeeper servers' clock.
+    /// True if the reference is a majority of the nodes' clocks, and false if it is the ZooKeeper servers'
+    /// clock.
     pub has_clock_majority: bool,
-    /// Like [`clock_off_ms`](Self::clock_off_ms), for the ZooKeeper servers' clock. `None` without a majority.
+    /// Like [`clock_off_ms`](Self::clock_off_ms), for the ZooKeeper servers' clock. `None` without a
+    /// majority.
     pub service_clock_off_ms: Option<i64>,
 }
 

@@ -1,9 +1,9 @@
 //! Probes the ports on which the servers of an ensemble connect to each other.
 //!
 //! ZooKeeper reads each connection to its election port in the listener's thread, and logs a stack trace if
-//! the peer is no server. A probe therefore never completes the handshake: it delays the final ACK, and resets
-//! the connection instead, as HAProxy's health checks do. The server's kernel then discards the connection
-//! before ZooKeeper can accept it.
+//! the peer is no server. A probe therefore never completes the handshake: it delays the final ACK, and
+//! resets the connection instead, as HAProxy's health checks do. The server's kernel then discards the
+//! connection before ZooKeeper can accept it.
 
 use std::io::{self, ErrorKind};
 use std::mem::MaybeUninit;
@@ -37,8 +37,9 @@ pub enum PortState {
 }
 
 impl PortState {
-    /// Returns true if a server could not connect to the port. `is_listening` is true for the election port of
-    /// a running server and for the quorum port of the leader. Followers do not listen on their quorum ports.
+    /// Returns true if a server could not connect to the port. `is_listening` is true for the election port
+    /// of a running server and for the quorum port of the leader. Followers do not listen on their quorum
+    /// ports.
     pub const fn is_blocked(self, is_listening: bool) -> bool {
         match self {
             Self::Open | Self::Unknown => false,

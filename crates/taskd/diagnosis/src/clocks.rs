@@ -9,8 +9,8 @@ use crate::paths::machine;
 use crate::phrases::{apart, clock_of};
 use crate::suggestion::Suggestion;
 
-/// The maximum spread of the nodes' clock offsets, in milliseconds, at which a common offset is attributed to the coordination
-/// service's clock.
+/// The maximum spread of the nodes' clock offsets, in milliseconds, at which a common offset is attributed to
+/// the coordination service's clock.
 const CLOCKS_ALIKE_MS: u64 = 5_000;
 
 /// The name of the reference if it is a majority of the nodes' clocks.
@@ -21,8 +21,8 @@ pub(crate) fn reference(service: &Service) -> String {
     if service.has_clock_majority { MAJORITY.to_owned() } else { format!("{}'s", clock_of(service)) }
 }
 
-/// Reports the clocks that differ from the reference. If that is the coordination service's clock and all nodes
-/// have the same offset, reports the service's clock instead.
+/// Reports the clocks that differ from the reference. If that is the coordination service's clock and all
+/// nodes have the same offset, reports the service's clock instead.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let responders = || input.members.iter().filter(|member| member.phase != UNREACHABLE);
     let off: Vec<_> = responders().filter_map(|member| Some((&member.node, member.clock_off_ms?))).collect();
@@ -63,7 +63,8 @@ fn of_service(service: &Service, off_ms: i64, reference: &str) -> Finding {
     Finding::new(
         format!("{name}'s clock is {}", apart(off_ms, reference)),
         format!(
-            "on {place}: check clock synchronization with timedatectl, and correct the clock with chronyc makestep"
+            "on {place}: check clock synchronization with timedatectl, and correct the clock with \
+             chronyc makestep"
         ),
     )
 }

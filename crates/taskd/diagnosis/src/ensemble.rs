@@ -84,8 +84,8 @@ pub fn quorum_impact(ensemble: &EnsembleStatus, node: &NodeId, out: &BTreeSet<No
     impact
 }
 
-/// Returns the number of further servers that can fail without a loss of the quorum, whichever they are. Returns
-/// `None` if that depends on a server or a path whose state is unknown.
+/// Returns the number of further servers that can fail without a loss of the quorum, whichever they are.
+/// Returns `None` if that depends on a server or a path whose state is unknown.
 pub fn tolerated_failures(ensemble: &EnsembleStatus) -> Option<u32> {
     let voters = || ensemble.servers.iter().filter(|server| server.votes);
     let is_known = voters().all(|server| server.health != ServerHealth::Unknown)
@@ -95,7 +95,8 @@ pub fn tolerated_failures(ensemble: &EnsembleStatus) -> Option<u32> {
     u32::try_from(spare).ok().filter(|_| is_known)
 }
 
-/// Explains why the coordination service is not known to survive the failure of a server. Returns `None` if it is.
+/// Explains why the coordination service is not known to survive the failure of a server. Returns `None` if
+/// it is.
 pub fn missing_redundancy(status: &ClusterStatus) -> Option<&'static str> {
     let kind = status.coordination.service.as_ref().map(|service| service.kind);
     match status.coordination.ensemble.as_ref().and_then(|ensemble| ensemble.tolerated_failures) {
@@ -136,8 +137,8 @@ pub(crate) fn findings(ensemble: &EnsembleStatus) -> impl Iterator<Item = Findin
             )
         } else if server.duplicate_id.is_some() {
             format!(
-                "on the machine of {address}, write the number of its own server.N line in zoo.cfg to the file \
-                 myid in ZooKeeper's data directory, and restart ZooKeeper"
+                "on the machine of {address}, write the number of its own server.N line in zoo.cfg to the \
+                 file myid in ZooKeeper's data directory, and restart ZooKeeper"
             )
         } else if server.nodes.is_empty() {
             format!(
@@ -145,7 +146,7 @@ pub(crate) fn findings(ensemble: &EnsembleStatus) -> impl Iterator<Item = Findin
                  docs/guides/install.md or replace-a-machine.md instead"
             )
         } else {
-            format!("start ZooKeeper at {address}; if it is running, check its log and its network")
+            format!("start ZooKeeper at {address}; if it is running, check its log, its network and its myid")
         };
         Finding::new(failure(ensemble, server), hint)
     });

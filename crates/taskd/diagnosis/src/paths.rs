@@ -79,7 +79,8 @@ impl Blockage {
             format!("{}{redundancy}", self.describe()),
             format!(
                 "allow TCP connections from {sources} to {ports} on {target}, in the firewalls of these \
-                 machines and of their network; if they are allowed, check on which address that server listens"
+                 machines and of their network; if they are allowed, check on which address that \
+                 server listens"
             ),
         )
     }
@@ -178,7 +179,7 @@ mod tests {
     fn unconfirmed_and_unchecked_paths_are_only_notes() {
         let mut ensemble = ensemble(3, "1e3");
         ensemble.blocked_paths[0].is_confirmed = false;
-        ensemble.servers[1].unchecked = Some("no node is running on that machine".to_owned());
+        ensemble.servers[1].unchecked = Some("no node is running there".to_owned());
         assert_eq!(crate::ensemble::findings(&ensemble).count(), 0);
         assert_eq!(notes(&ensemble).count(), 2);
         assert_eq!(tolerated_failures(&ensemble), None);

@@ -25,8 +25,8 @@ pub struct Vip {
     /// Whether health checks may run scripts from the cluster configuration, as `exec.user`. If `false`, script checks fail on
     /// this node.
     pub scripts: bool,
-    /// Number of probes sent to detect an address conflict before the node acquires an address. 0 disables the
-    /// detection of conflicts.
+    /// Number of probes sent to detect an address conflict before the node acquires an address. 0 disables
+    /// the detection of conflicts.
     pub probe_count: u32,
     /// Time to wait for a response to each probe.
     #[serde(with = "crate::duration")]

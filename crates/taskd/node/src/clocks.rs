@@ -4,7 +4,8 @@
 //! result to the quorum, where a clock that differs from it ranks the node last in elections. No clock is
 //! adjusted and no lease is affected: the majority only influences which node's clock schedules use.
 //!
-//! Times are kept as [`Setting`]s of this node's boot clock, so a step of its wall clock does not change them.
+//! Times are kept as [`Setting`]s of this node's boot clock, so a step of its wall clock does not change
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +39,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// The timeout of a reading. Its error is at most half of this, and thus below any `tasks.clock_offset_max`.
 const READ_WITHIN: Duration = Duration::from_millis(500);
 
-/// The time for which a majority remains the reference after it was last observed. It covers the reboot of one
-/// of three machines, during which a wrong clock would otherwise take over.
+/// The time for which a majority remains the reference after it was last observed. It covers the reboot of
+/// one of three machines, during which a wrong clock would otherwise take over.
 const VALID_FOR: Duration = Duration::from_secs(15 * 60);
 
 /// The smallest change of the majority's time that is adopted, in milliseconds. Smaller ones are jitter.
@@ -175,8 +176,8 @@ impl MajorityClock {
     }
 }
 
-/// Returns the median of at least three clocks, if more than half of them are within `tolerance` of each other.
-/// The median is always one of those.
+/// Returns the median of at least three clocks, if more than half of them are within `tolerance` of each
+/// other. The median is always one of those.
 fn majority_of(mut clocks: Vec<Setting>, tolerance: Duration) -> Option<Setting> {
     clocks.sort_unstable();
     let half = clocks.len() / 2;

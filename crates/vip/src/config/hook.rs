@@ -22,7 +22,8 @@ pub struct Hook {
     pub script: Vec<String>,
     /// The time after which the script is killed (`timeout`, default 10 s).
     pub timeout: Duration,
-    /// True if a take hook is repeated until it succeeds, and is killed when the addresses are removed (`retry`).
+    /// True if a take hook is repeated until it succeeds, and is killed when the addresses are removed
+    /// (`retry`).
     pub retry: bool,
     /// The nodes that run the hook (`nodes`). If empty, all nodes do.
     pub nodes: Vec<NodeId>,

@@ -293,7 +293,8 @@ impl Driver {
         self.options.backend.kind() == BackendKind::DryRun
     }
 
-    /// Returns false if `vip.probe_count` is 0, because the network responds for addresses that no machine has.
+    /// Returns false if `vip.probe_count` is 0, because the network responds for addresses that no machine
+    /// has.
     pub(super) const fn detects_conflicts(&self) -> bool {
         self.options.probe.count > 0
     }

@@ -1,8 +1,8 @@
 //! Take hooks with `retry`, which are repeated until they succeed.
 //!
 //! **Invariant:** such a hook runs only while the node may have the addresses. It checks the end of the lease
-//! itself, so a late driver cannot let it start. It shares the queue of the service's scripts, so its process is
-//! gone before it runs again and before a release hook starts.
+//! itself, so a late driver cannot let it start. It shares the queue of the service's scripts, so its process
+//! is gone before it runs again and before a release hook starts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,7 +113,8 @@ impl Retry {
         }
     }
 
-    /// Runs the hook once, and waits until its processes are gone. Returns `None` if the permission ended first.
+    /// Runs the hook once, and waits until its processes are gone. Returns `None` if the permission ended
+    /// first.
     async fn attempt(&self, run: &Run) -> Option<Result<(), String>> {
         let account = tokio::select! {
             biased;

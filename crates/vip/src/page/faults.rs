@@ -28,8 +28,8 @@ pub(super) fn faults(input: &StatusInput<'_>) -> Vec<ServiceProblem> {
             faults.push(ServiceProblem {
                 words: format!("on {node}, {pending}"),
                 remedy: Some(format!(
-                    "clients may not reach the addresses until the hook succeeds; {node} retries it, so correct \
-                     the cause of its error, or run: taskd vip move {}",
+                    "clients may not reach the addresses until the hook succeeds; {node} retries it, so \
+                     correct the cause of its error, or run: taskd vip move {}",
                     input.name
                 )),
                 command: None,

@@ -52,7 +52,8 @@ use crate::node_state::StateWatch;
 /// The time between two surveys while no server is down.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time between two surveys while a server is down or a path has begun to fail, and before the first one of a term.
+/// The time between two surveys while a server is down or a path has begun to fail, and before the first one
+/// of a term.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval at which a node determines the servers on its own machine.
@@ -227,8 +228,8 @@ impl Monitor {
         }
     }
 
-    /// Queries all servers, and records the result. Returns `None` for a keeper. The result lists every failing
-    /// path, but only [`status`](Self::status) includes the paths in `tolerated_failures`.
+    /// Queries all servers, and records the result. Returns `None` for a keeper. The result lists every
+    /// failing path, but only [`status`](Self::status) includes the paths in `tolerated_failures`.
     async fn survey(&self, state: &StateWatch, peers: &Peers) -> Option<EnsembleStatus> {
         let Inner { surveyor, term, .. } = &*self.0;
         let kind = state.0.borrow().service.as_ref().map(|service| service.kind);

@@ -1,8 +1,8 @@
 //! Checks that the voting servers can connect to each other's quorum and election ports.
 //!
-//! A running ensemble uses only some of these paths, but the next election can need any of them. In each survey,
-//! the leader asks a node on each server's machine to probe the other servers. [`PathHistory`] filters out
-//! transient failures.
+//! A running ensemble uses only some of these paths, but the next election can need any of them. In each
+//! survey, the leader asks a node on each server's machine to probe the other servers. [`PathHistory`]
+//! filters out transient failures.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,7 +34,8 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(10);
 /// The time for which a result is retained while the path cannot be probed. It covers the restart of a node.
 const RETAINED_FOR: Duration = Duration::from_secs(30);
 
-/// A connection from one server to a port of another. Servers are identified by their addresses in the status.
+/// A connection from one server to a port of another. Servers are identified by their addresses in the
+/// status.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Path {
     pub(super) from: String,
@@ -154,7 +155,7 @@ impl Monitor {
         history.record(results.collect(), Instant::now());
         for (server, (paths, response)) in status.servers.iter_mut().zip(responses) {
             if !paths.iter().all(|path| history.knows(path)) {
-                let reason = response.err().unwrap_or("the node on that machine cannot send the probes");
+                let reason = response.err().unwrap_or("the node there cannot send the probes");
                 server.unchecked = Some(reason.to_owned());
             }
         }
@@ -174,16 +175,16 @@ impl Monitor {
         }
         let local = view.members.iter().filter(|member| server.nodes.contains(&member.node));
         let newest = local.max_by_key(|member| (member.level, member.sequence));
-        let member = newest.ok_or("no node is running on that machine")?;
+        let member = newest.ok_or("no node is running there")?;
         if !Feature::QuorumPortProbes.is_available_at(member.level) {
-            return Err("the node on that machine runs an older release");
+            return Err("the node there runs an older release");
         }
         let request = async {
             let client = peers.leader(&member.address).await.ok()?;
             client.probe_ports(tarpc::context::current(), probes).await.ok()
         };
         let response = timeout(REQUEST_WITHIN, request).await.ok().flatten();
-        response.ok_or("the node on that machine does not respond")
+        response.ok_or("the node there does not respond")
     }
 }
 
@@ -193,8 +194,8 @@ mod tests {
 
     #[test]
     fn only_a_lasting_failure_is_reported_as_blocked() {
-        // Surveys 3 s apart find the path open, blocked (`x`) or unknown, or a server down (`-`). The status then
-        // shows nothing (`.`), an unconfirmed failure (`?`) or a confirmed one (`!`).
+        // Surveys 3 s apart find the path open, blocked (`x`) or unknown, or a server down (`-`). The status
+        // then shows nothing (`.`), an unconfirmed failure (`?`) or a confirmed one (`!`).
         let rows = [
             ("xxxo", "??!."),
             ("oxxxxoxo", "........"),

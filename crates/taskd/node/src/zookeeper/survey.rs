@@ -85,8 +85,8 @@ impl Surveyor {
         Self { probe, resolver: Resolver::default(), configured, known: Mutex::default() }
     }
 
-    /// Queries the servers concurrently, and returns their state and the paths to probe. `nodes_at` returns the
-    /// nodes on the machine with the given addresses.
+    /// Queries the servers concurrently, and returns their state and the paths to probe. `nodes_at` returns
+    /// the nodes on the machine with the given addresses.
     pub(super) async fn survey(
         &self,
         nodes_at: &(dyn Fn(&[IpAddr]) -> Vec<NodeId> + Sync),
@@ -244,8 +244,8 @@ impl Evidence {
     }
 }
 
-/// Reports the servers that run with the ID of another running server, on the machine of a member for which no
-/// server responds. Any other servers with one ID are taken for one server with several addresses.
+/// Reports the servers that run with the ID of another running server, on the machine of a member for which
+/// no server responds. Any other servers with one ID are taken for one server with several addresses.
 fn mark_duplicates(rows: &mut [Row], members: &[(&(u8, Peer), Vec<IpAddr>)]) {
     let running = |id: u8| rows.iter().filter(move |row| row.is_up() && row.id() == Some(id));
     let duplicate_id = |row: &Row| {

@@ -59,7 +59,8 @@ async fn serve(mut stream: TcpStream, server: Arc<Mutex<Server>>, keeper: String
 }
 
 impl Machines {
-    /// Gives the servers a member list, and returns their election ports. Nothing listens on the quorum ports.
+    /// Gives the servers a member list, and returns their election ports. Nothing listens on the quorum
+    /// ports.
     pub(super) async fn list_members(&self) -> Vec<TcpListener> {
         let mut listeners = Vec::new();
         let mut members = Vec::new();

@@ -63,7 +63,8 @@ pub async fn run_until(
     result
 }
 
-/// Adds a shell to the group that kills the group when its input is closed, as happens when this process dies.
+/// Adds a shell to the group that kills the group when its input is closed, as happens when this process
+/// dies.
 fn start_monitor(group: &Group) -> io::Result<Child> {
     let leader = group.leader.ok_or(io::ErrorKind::NotFound)?;
     let mut command = Command::new("/bin/sh");
