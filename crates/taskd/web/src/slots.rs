@@ -26,7 +26,7 @@ pub struct Slots {
 #[derive(Debug, Default)]
 pub struct Slot {
     pub(crate) activity: Arc<Activity>,
-    /// True if the connection may make a single health check or long poll, and gets 429 for any other request.
+    /// True if the connection may make one health check or long poll, and gets 429 for any other request.
     pub(crate) is_overflow: bool,
 }
 

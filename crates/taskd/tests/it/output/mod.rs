@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
         Self { caller, id: id.to_owned(), cursor: Value::Null }
     }
 
-    /// Waits for the next page that has events or an error. Returns a line for each event, or the error's kind.
+    /// Waits for the next page that has events or an error. Summarizes each event, or the error.
     async fn next(&mut self) -> Vec<String> {
         until("the reader has an event", SOON, async || {
             let request = json!({ "readers": [{ "id": self.id, "after": self.cursor }], "wait_ms": 25_000 });

@@ -90,10 +90,10 @@ async fn read(caller: Caller, Extension(site): Extension<Site>, body: Unread) ->
     respond(&site, &caller, response).await
 }
 
-/// The JSON of a response, which counts against its caller's share until it has been sent.
+/// The JSON of a response, which counts against its caller's share until it has been sent if it is large.
 struct Charged {
     json: Vec<u8>,
-    _share: Share,
+    _share: Option<Share>,
 }
 
 impl AsRef<[u8]> for Charged {
@@ -107,16 +107,17 @@ impl AsRef<[u8]> for Charged {
 async fn respond(site: &Site, caller: &Caller, response: StreamResponse) -> ApiResult<Response> {
     let events = response.pages.iter().flat_map(|page| &page.events);
     let bytes = events.map(|event| EVENT_BYTES + event.cursor.len() + event.text.len()).sum();
+    let charge = |bytes| {
+        let full = "too many events are waiting for slow readers: retry later, or use another node";
+        let take = || site.unsent_events.take(&caller.0.who, bytes).ok_or_else(|| Problem::full(full));
+        (bytes > Budget::SMALL_BYTES_MAX).then(take).transpose()
+    };
+    // The estimate comes first, so that a rejected response costs no encoding. Escapes can add to it.
+    let estimate = charge(bytes)?;
     let json = serialize(bytes, move || serde_json::to_vec(&response)).await?;
     let mut json = json.map_err(|error| ApiError::new(ApiErrorKind::Internal, error.to_string()))?;
-    let body = if json.len() <= Budget::SMALL_BYTES_MAX {
-        Bytes::from(json)
-    } else {
-        json.shrink_to_fit();
-        let share = site.unsent_events.take(&caller.0.who, json.len()).ok_or_else(|| {
-            Problem::full("too many events are waiting for slow readers: retry later, or use another node")
-        })?;
-        Bytes::from_owner(Charged { json, _share: share })
-    };
+    json.shrink_to_fit();
+    drop(estimate);
+    let body = Bytes::from_owner(Charged { _share: charge(json.len())?, json });
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }

@@ -123,7 +123,8 @@ async fn respond(bytes: usize, response: impl Serialize + Send + 'static) -> Api
     serialize(bytes, move || Json(response).into_response()).await
 }
 
-/// Serializes a response that contains `bytes` of text. A large one would block a thread that the node needs for its lease.
+/// Serializes a response that contains `bytes` of text. A large one would block a thread that the node needs
+/// for its lease.
 pub(super) async fn serialize<T: Send + 'static>(
     bytes: usize,
     serialize: impl FnOnce() -> T + Send + 'static,

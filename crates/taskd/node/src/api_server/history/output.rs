@@ -79,8 +79,8 @@ impl History {
         Some(OutputChunk { complete: chunk.complete && recorded_bytes(attempt).is_some(), ..chunk })
     }
 
-    /// Reads the log of an ended attempt, which a new leader awaits from the worker although an earlier leader
-    /// may have archived it.
+    /// Reads the log of an ended attempt, which a new leader awaits from the worker although an earlier
+    /// leader may have archived it.
     async fn of_awaited(&self, archive: &archive::Handle, id: &str, range: Range) -> Option<OutputChunk> {
         let task = match id.parse() {
             Ok(id) => self.current(id).await.ok()??,

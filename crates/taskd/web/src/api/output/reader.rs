@@ -141,9 +141,9 @@ impl Reader {
             // Workers of earlier editions send no logs, and clients rely on this status for their tasks.
             Ok(chunk) if needs_text && chunk.bytes.is_empty() => {
                 return Err(Problem::not_found(format!(
-                    "attempt {attempt} of task {id} has no log: its handler has logged nothing, or its worker \
-                     sends no logs, which requires edition 0.7 and log capture; see its result or its last \
-                     error with taskd task logs {id}",
+                    "attempt {attempt} of task {id} has no log: its handler has logged nothing, or its \
+                     worker sends no logs (that requires edition 0.7 and log capture); see its result or \
+                     its last error with taskd task logs {id}",
                     id = task.id
                 )));
             }
