@@ -100,24 +100,68 @@ type Listed<'a> = (
     &'a Option<AttemptEnd>,
 );
 
+/// Like [`Listed`], followed by the absent leftovers and usage, and by the sizes of the output.
+type ListedWithOutput<'a> = (
+    u32,
+    &'a NodeId,
+    Incarnation,
+    (ClusterId, Epoch),
+    Grant,
+    u64,
+    Option<u64>,
+    Option<u64>,
+    &'a Option<AttemptEnd>,
+    (),
+    (),
+    (u64, u64),
+);
+
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Tried<'a> {
     Named(#[serde(serialize_with = "Try::serialize")] &'a Attempt),
     Listed(Listed<'a>),
+    ListedWithOutput(ListedWithOutput<'a>),
 }
 
 /// Encodes each attempt as a list without field names, which would be a third of most records. Every release reads both forms.
-/// Names are kept in JSON, and for an attempt with leftovers, usage or output: older releases skip unknown
-/// fields but reject longer lists.
+/// Names are kept in JSON, and for an attempt with leftovers or usage: older releases skip unknown fields but
+/// reject longer lists. The sizes of output are stored only at a level at which every member reads them.
 pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::Ok, S::Error> {
     let names = to.is_human_readable();
     to.collect_seq(attempts.iter().map(|attempt| {
-        if names || attempt.leftovers.is_some() || attempt.usage.is_some() || attempt.output.is_some() {
+        if names || attempt.leftovers.is_some() || attempt.usage.is_some() {
             return Tried::Named(attempt);
         }
         let Attempt { number, incarnation, token, grant, assigned_ms, started_ms, ended_ms, .. } = *attempt;
         let (node, token, end) = (&attempt.node, (token.cluster, token.epoch), &attempt.end);
-        Tried::Listed((number, node, incarnation, token, grant, assigned_ms, started_ms, ended_ms, end))
+        let Some(output) = &attempt.output else {
+            return Tried::Listed((
+                number,
+                node,
+                incarnation,
+                token,
+                grant,
+                assigned_ms,
+                started_ms,
+                ended_ms,
+                end,
+            ));
+        };
+        let sizes = (output.log_bytes, output.stream_bytes);
+        Tried::ListedWithOutput((
+            number,
+            node,
+            incarnation,
+            token,
+            grant,
+            assigned_ms,
+            started_ms,
+            ended_ms,
+            end,
+            (),
+            (),
+            sizes,
+        ))
     }))
 }
