@@ -34,3 +34,6 @@ pub use reader::{PAGE_BYTES_MAX, Reader, Status, archived_stream};
 
 mod cursor;
 mod tail;
+
+#[cfg(test)]
+mod tests;

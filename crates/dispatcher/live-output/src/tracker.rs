@@ -235,21 +235,26 @@ impl Tracker {
             budget -= 1;
             let Some(Followed { unscanned, .. }) = self.followed.get_mut(&root) else { continue };
             let Some((id, from)) = unscanned.pop() else { continue };
-            if let Some(run) = db.get(id) {
-                let mut steps = db.all_steps_from(run, from).peekable();
-                for task in steps.by_ref().take(budget) {
-                    budget -= 1;
-                    if task.run.is_some() {
-                        unscanned.push((task.id(), 0));
-                    } else if task.runs_handler() {
-                        let step = Some(Step::of(&task, timing)).filter(Step::is_relevant);
-                        self.updates.extend(step.map(|step| Update(Change::Step { root, step })));
-                    }
+            let Some(run) = db.get(id) else {
+                // The purge has marked a run that was already scanned. The readers begin a new scan.
+                self.unfollow(root);
+                continue;
+            };
+            let mut steps = db.all_steps_from(run, from).peekable();
+            for task in steps.by_ref().take(budget) {
+                budget -= 1;
+                if task.run.is_some() {
+                    unscanned.push((task.id(), 0));
+                } else if task.runs_handler() {
+                    let step = Some(Step::of(&task, timing)).filter(Step::is_relevant);
+                    self.updates.extend(step.map(|step| Update(Change::Step { root, step })));
                 }
-                unscanned.extend(steps.peek().map(|next| (id, next.order())));
-                if let Some(position) = run.purged_stream_position() {
-                    self.updates.push(Update(Change::Purged { root, run: id, position }));
-                }
+            }
+            if let Some(next) = steps.peek() {
+                unscanned.push((id, next.order()));
+            } else if let Some(position) = run.purged_stream_position() {
+                // Later purges need no report, because the hub then has the facts of the steps.
+                self.updates.push(Update(Change::Purged { root, run: id, position }));
             }
             if unscanned.is_empty() {
                 self.updates.push(Update(Change::Loaded(root)));
@@ -293,25 +298,15 @@ impl Tracker {
                 self.updates.push(Update(Change::Root(Root::of(task, timing))));
             }
             // The readers of a purged task can finish with the facts that the hub has.
-            None if followed.is_final && followed.unscanned.is_empty() => {}
+            None if followed.is_final => {}
             _ => self.unfollow(id),
         }
     }
 
     fn observe_step(&mut self, db: &Database, task: &Task, timing: Timing) {
-        let is_source = task.runs_handler() && task.attempt_count > 0;
-        let purged = task.purged_stream_position();
-        if !is_source && purged.is_none() {
-            return;
-        }
-        let ancestors = std::iter::once(task).chain(db.ancestors(task)).map(Task::id);
-        for root in ancestors.filter(|run| self.followed_runs.contains(run)) {
-            let is_scanning = self.followed.get(&root).is_some_and(|it| !it.unscanned.is_empty());
-            if is_source {
+        if task.runs_handler() && task.attempt_count > 0 {
+            for root in db.ancestors(task).map(Task::id).filter(|run| self.followed_runs.contains(run)) {
                 self.updates.push(Update(Change::Step { root, step: Step::of(task, timing) }));
-            } else if let Some(position) = purged.filter(|_| is_scanning) {
-                // After the scan, the hub has the facts of every step that is purged.
-                self.updates.push(Update(Change::Purged { root, run: task.id(), position }));
             }
         }
     }

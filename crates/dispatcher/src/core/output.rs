@@ -19,8 +19,8 @@ pub(crate) enum Located {
 }
 
 impl Core {
-    /// Returns the place that has the output of an attempt. Number 0 represents the newest attempt. The task is retained for a
-    /// while, so that the caller can continue reading.
+    /// Returns the place that has the output of an attempt. Number 0 represents the newest attempt. The task
+    /// is retained for a while, so that the caller can continue reading.
     ///
     /// # Errors
     /// The task or the attempt does not exist, or its node is not known.

@@ -1,4 +1,4 @@
-//! The loop's part of live output: it checks records, and reports the changes of tasks with output or readers.
+//! The loop's part of live output: checks records, and reports the changes of tasks with output or readers.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -23,7 +23,7 @@ use super::Handle;
 use crate::driver::{Class, Driver, Event};
 use crate::event::{Reply, not_leading};
 
-/// Time limit for the loop's response. It is short, because the request's other attempts and readers wait too.
+/// Time limit for the loop's response. It is short, because the rest of the request waits too.
 const CONSULT_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Handle {
@@ -132,8 +132,8 @@ impl Handle {
             Log::Chunk(chunk) => return Ok(chunk),
             Log::Missing { has_archive: true } => "",
             Log::Missing { has_archive: false } => {
-                "; without an archive, a log is kept only until its space is needed or the leader changes (see \
-                 archive.url)"
+                "; without an archive, a log is kept only until its space is needed or the leader changes \
+                 (see archive.url)"
             }
         };
         let part = if offset == 0 { "log" } else { "rest of the log" };

@@ -1,5 +1,6 @@
 //! Batching of workers' requests under the driver.
 
+use proto::output::OutputSizes;
 use proto::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WorkerEnd, WorkerOutcome,
 };
@@ -11,7 +12,14 @@ use super::*;
 const KIND: &str = "shop.charge";
 const MS: Duration = Duration::from_millis(1);
 
-fn worker_task(id: u64) -> Submission {
+/// The name of the worker.
+pub(super) const NAME: &str = "w";
+
+pub(super) const fn session() -> Session {
+    Session { id: Incarnation::from_u128(1), principal: None }
+}
+
+pub(super) fn worker_task(id: u64) -> Submission {
     let mut task = task(id, KIND);
     task.spec.rules.get_or_insert_default().worker = true;
     task
@@ -19,6 +27,17 @@ fn worker_task(id: u64) -> Submission {
 
 /// Sends a request that reports the success of `ended`, and returns the response with its delay.
 async fn sync(handle: &Handle, slots: u32, ended: Option<AttemptId>) -> (SyncResponse, Duration) {
+    let sent = Instant::now();
+    (sync_with(handle, slots, ended, None).await, sent.elapsed())
+}
+
+/// Sends a request that reports the success of `ended`, with the sizes of its output.
+pub(super) async fn sync_with(
+    handle: &Handle,
+    slots: u32,
+    ended: Option<AttemptId>,
+    output: Option<OutputSizes>,
+) -> SyncResponse {
     let end = |attempt| WorkerEnd {
         attempt,
         outcome: WorkerOutcome::Succeeded,
@@ -30,21 +49,20 @@ async fn sync(handle: &Handle, slots: u32, ended: Option<AttemptId>) -> (SyncRes
         isolate: false,
         log: None,
         decision: None,
-        output: None,
+        output,
         decided: None,
         checkpoint: None,
         started_ms: None,
     };
     let request = SyncRequest {
         seq: 1 + u64::from(ended.is_some()),
-        name: "w".to_owned(),
+        name: NAME.to_owned(),
         kinds: vec![KIND.to_owned()],
         slots,
         ends: ended.into_iter().map(end).collect(),
         ..SyncRequest::default()
     };
-    let (session, sent) = (Session { id: Incarnation::from_u128(1), principal: None }, Instant::now());
-    (handle.worker_sync(session, request).await.expect("accepted"), sent.elapsed())
+    handle.worker_sync(session(), request).await.expect("accepted")
 }
 
 /// Starts a leader whose worker runs a task. The task has just been submitted several times, `interval_ms` apart.

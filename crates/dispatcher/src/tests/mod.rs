@@ -15,6 +15,7 @@ mod fixture;
 mod leadership;
 mod memory;
 mod operations;
+mod output;
 mod overlaps;
 mod overload;
 mod progress;

@@ -16,6 +16,7 @@ mod rewinds;
 mod send_or_start;
 mod space;
 mod storage;
+mod streams;
 mod trees;
 mod values;
 mod versions;

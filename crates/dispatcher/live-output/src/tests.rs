@@ -1,0 +1,6 @@
+mod buffers;
+mod cursors;
+mod runs;
+mod simulation;
+mod tasks;
+mod world;
