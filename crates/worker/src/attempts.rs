@@ -155,9 +155,6 @@ impl Attempts {
                 running.delivered.count = 0;
             }
         }
-        if response.registered {
-            self.outbox.resend();
-        }
         let ended: HashSet<AttemptId> = self.ends.iter().map(|ended| ended.end.attempt).collect();
         let acknowledged: HashSet<AttemptId> = response.acknowledged.into_iter().collect();
         self.ends.retain(|ended| !acknowledged.contains(&ended.end.attempt));

@@ -115,6 +115,7 @@ pub(crate) struct Driver {
     clock: SharedClock,
     template: SyncRequest,
     attempts: Attempts,
+    outbox: Arc<Outbox>,
     mode: Mode,
     pending: Option<Pending>,
     /// The duration of the latest lease.
@@ -150,7 +151,8 @@ impl Driver {
             link,
             clock: Arc::clone(&clock),
             template,
-            attempts: Attempts::new(handlers, executor, transfers, outbox, clock, stop_grace),
+            attempts: Attempts::new(handlers, executor, transfers, Arc::clone(&outbox), clock, stop_grace),
+            outbox,
             mode: Mode::Running,
             pending: None,
             lease: Duration::MAX,
@@ -304,6 +306,10 @@ impl Driver {
         }
         self.lease = Duration::from_millis(response.lease_ms);
         self.has_left = pending.leaving;
+        // A new leader sets `registered` only once, possibly in the response that was lost.
+        if response.registered || had_failed {
+            self.outbox.resend();
+        }
         if self.is_leaving() {
             // The leader requeues them when it learns of the shutdown.
             response.starts.clear();

@@ -36,7 +36,7 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Offers all retained output again, because a new leader lacks it.
+    /// Offers all retained output again, because a new leader may lack it.
     pub(crate) fn resend(&self) {
         self.tails.lock().resend();
         self.changed.notify_one();
@@ -60,6 +60,7 @@ struct State {
 
 impl Output {
     pub(crate) fn new(attempt: AttemptId, outbox: Arc<Outbox>) -> Self {
+        outbox.tails.lock().begin(attempt);
         Self { attempt, outbox, state: Mutex::default() }
     }
 

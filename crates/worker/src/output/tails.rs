@@ -44,7 +44,7 @@ pub(super) struct Tails {
     ended: VecDeque<(AttemptId, Instant)>,
     /// The running attempts whose output the leader does not accept.
     rejected: BTreeSet<AttemptId>,
-    /// The number of calls of [`resend`](Self::resend).
+    /// Increases when the response to the request in flight becomes outdated.
     generation: u64,
 }
 
@@ -58,6 +58,15 @@ pub(super) struct Batch {
 }
 
 impl Tails {
+    /// Prepares for a new attempt. If its task reuses the ID of a purged one, removes that task's tails.
+    pub(super) fn begin(&mut self, attempt: AttemptId) {
+        if keys(attempt).iter().any(|key| self.tails.contains_key(key)) {
+            self.generation += 1;
+            self.remove(attempt);
+            self.cancel_expiry(attempt);
+        }
+    }
+
     /// Appends `text` to a channel that has had `offset` bytes so far.
     pub(super) fn append(&mut self, attempt: AttemptId, channel: Channel, offset: u64, text: &str) {
         if self.rejected.contains(&attempt) {
@@ -130,6 +139,10 @@ impl Tails {
 
     /// Applies the response to a request.
     pub(super) fn acknowledge(&mut self, batch: &Batch, next: &[Option<u64>]) {
+        // The response may describe an earlier leader or an earlier task. Repeating the request is safe.
+        if batch.generation != self.generation {
+            return;
+        }
         for (key, next) in batch.keys.iter().zip(next) {
             let Some(tail) = self.tails.get_mut(key) else { continue };
             let Some(next) = next else {
@@ -137,8 +150,7 @@ impl Tails {
                 continue;
             };
             tail.continue_at(*next);
-            // An earlier leader may have sent this response.
-            if tail.is_acknowledged() && batch.generation == self.generation {
+            if tail.is_acknowledged() {
                 self.due.remove(key);
             }
         }
@@ -146,9 +158,15 @@ impl Tails {
 
     fn reject(&mut self, attempt: AttemptId) {
         self.remove(attempt);
-        if self.ended.iter().all(|(ended, _)| *ended != attempt) {
+        if !self.cancel_expiry(attempt) {
             self.rejected.insert(attempt);
         }
+    }
+
+    /// Removes an attempt from the ended ones, and returns true if it was among them.
+    fn cancel_expiry(&mut self, attempt: AttemptId) -> bool {
+        let index = self.ended.iter().position(|(ended, _)| *ended == attempt);
+        index.and_then(|index| self.ended.remove(index)).is_some()
     }
 
     /// Frees space: first the delivered output of ended attempts, and then the beginnings of the largest

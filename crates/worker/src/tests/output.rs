@@ -114,6 +114,25 @@ async fn a_new_leader_receives_the_output_of_an_ended_attempt() {
 }
 
 #[tokio::test]
+async fn output_is_offered_again_if_a_new_leaders_first_response_is_lost() {
+    let mut leader = Leader::new();
+    let end = leader.talk(&Talk::Return, None).await;
+    leader.receive_output(&end).await;
+    drop(leader.until(|_| true).await);
+    leader.respond(leader.renewal()).await;
+    assert_eq!(leader.receive_output(&end).await, ["line", "é"]);
+}
+
+#[tokio::test]
+async fn a_task_with_a_reused_id_sends_only_its_own_output() {
+    let mut leader = Leader::new();
+    let end = leader.talk(&Talk::Return, None).await;
+    leader.receive_output(&end).await;
+    let end = leader.talk(&Talk::FailWithoutLog, None).await;
+    assert_eq!(leader.receive_output(&end).await, ["", "é"]);
+}
+
+#[tokio::test]
 async fn a_silent_attempt_sends_no_output() {
     let mut leader = Leader::new();
     let starts = vec![start(1, Some(1))];

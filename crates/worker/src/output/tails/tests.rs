@@ -145,6 +145,29 @@ fn a_rejected_attempt_is_forgotten() {
 }
 
 #[test]
+fn a_task_with_a_reused_id_inherits_neither_text_nor_a_response_nor_an_expiry() {
+    for is_rejected_first in [false, true] {
+        let mut scene = Scene::default();
+        let now = Instant::now();
+        scene.write(1, "the earlier task");
+        scene.tails.end(attempt(1), now);
+        let (batch, _) = scene.deliver().unwrap();
+        if is_rejected_first {
+            scene.tails.acknowledge(&batch, &[None]);
+        }
+        scene = Scene { tails: scene.tails, ..Scene::default() };
+        scene.tails.begin(attempt(1));
+        scene.write(1, "new");
+        if !is_rejected_first {
+            scene.tails.acknowledge(&batch, &[None]);
+        }
+        scene.tails.expire(now + RETENTION);
+        scene.flush();
+        assert_eq!(scene.gap(1), 0);
+    }
+}
+
+#[test]
 fn ended_attempts_are_limited_in_number_and_age() {
     let mut scene = Scene::default();
     let now = Instant::now();
