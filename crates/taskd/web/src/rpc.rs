@@ -1,7 +1,8 @@
 //! `GET /v1/rpc`: upgrades a connection to the RPC protocol, which the Rust SDK uses.
 //!
 //! **Invariant** an upgraded connection grants nothing that its token lacks over HTTP. Each call is
-//! authenticated like an HTTP request, and none counts as forwarded by a node.
+//! authenticated like an HTTP request, and none counts as forwarded by a node. Calls about the cluster itself
+//! are rejected, because some of them have no HTTP endpoint.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use client::net::upgrade::{PATH, PROTOCOL};
 use headers::authorization::Bearer;
 use headers::{Authorization, HeaderMapExt as _};
 use proto::NodeId;
-use proto::api::{self, ApiError, ApiRequest, ApiResponse, Via};
+use proto::api::{self, ApiError, ApiRequest, ApiResponse, Need, Via};
 use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
@@ -157,6 +158,9 @@ impl Serve for Service {
         let denial = match credentials.enter().await {
             // The guard of an open node would serve a forwarded request without any check.
             Ok(_) if api::via(&request) == Via::Peer => "only nodes can forward requests".to_owned(),
+            Ok(_) if matches!(api::declaration(&request).need, Need::Read | Need::Operate) => {
+                format!("{PATH} serves only applications: use the HTTP API or the RPC port")
+            }
             Ok(session) => return session.api.send(context, request).await,
             Err(problem) => {
                 rejected.cancel();

@@ -3,7 +3,7 @@
 use client::net::wire::{self, Wire};
 use client::net::{Rpc as _, VERSION, codec};
 use futures::StreamExt as _;
-use proto::api::{ApiClient, Via};
+use proto::api::{ApiClient, Call, Via, call, channel};
 use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
 use tokio::time::{Instant, sleep};
 
@@ -58,7 +58,7 @@ async fn an_upgrade_requires_a_program_with_a_valid_bearer_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upgraded_connection_never_acts_as_a_node() {
+async fn an_upgraded_connection_serves_only_applications() {
     let scene = Scene::new();
     for (service, node) in [(Service::Leader, None), (Service::Runner, None), (Service::Api, Some("n2"))] {
         assert!(introduce(&scene, Slot::default(), service, node).await.is_none(), "{service:?} {node:?}");
@@ -69,6 +69,9 @@ async fn an_upgraded_connection_never_acts_as_a_node() {
     let show = async |via| api.show(tarpc::context::current(), via, TASK.to_owned()).await.unwrap();
     assert!(show(Via::Peer).await.unwrap_err().is_forbidden());
     assert!(show(Via::Client).await.is_ok());
+    let Call { request, result } = call::set_priority("n1".parse().unwrap(), 1);
+    let response = channel(&api).call(tarpc::context::current(), request).await.unwrap();
+    assert!(result(response).unwrap_err().is_forbidden());
     assert_eq!(scene.node.asked.lock().unwrap().len(), 1);
 }
 
