@@ -23,7 +23,6 @@ use crate::exit::Exit;
 const BYTES_MAX: usize = 1 << 20;
 
 /// A token that no node knows yet.
-#[derive(Debug)]
 struct NewToken<'a> {
     args: &'a NewTokenArgs,
     secret: String,
@@ -61,10 +60,11 @@ impl<'a> NewToken<'a> {
         Ok(Self { args, secret, sha256, entry, has_grants: !grants.is_empty() })
     }
 
+    /// Returns the output for scripts, without the secret.
     fn json(&self) -> serde_json::Value {
-        let Self { args, secret, sha256, entry, .. } = self;
+        let Self { args, sha256, entry, .. } = self;
         serde_json::json!({
-            "name": args.name, "token": secret, "sha256": sha256, "expires": args.expires,
+            "name": args.name, "sha256": sha256, "expires": args.expires,
             "work": args.work, "submit": args.submit, "run": args.run, "approve": args.approve,
             "view": args.view, "entry": entry,
         })
@@ -86,7 +86,12 @@ impl<'a> NewToken<'a> {
 
 pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> {
     let token = NewToken::generate(args)?;
-    output.finish(|| token.json(), || token.instructions())
+    let json = || {
+        let mut json = token.json();
+        json["token"] = token.secret.as_str().into();
+        json
+    };
+    output.finish(json, || token.instructions())
 }
 
 /// Writes the secret to the connection file `path`, and prints only the entry for `taskd token install`.
@@ -181,6 +186,8 @@ fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
     }
 }
 
+/// Returns the name of a temporary file. A write removes any file with this name, so it must be one that a
+/// user does not choose, unlike `access.toml.new`.
 fn temporary(path: &Path) -> PathBuf {
-    path.with_added_extension("new")
+    path.with_added_extension("taskd-tmp")
 }

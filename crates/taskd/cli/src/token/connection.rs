@@ -20,7 +20,7 @@ const ENABLE_HTTPS: &str = "run sudo taskd cluster update --https on each machin
     http.cert. For a proxy or a load balancer, pass --url";
 
 /// The content of a connection file. Its format is stable.
-#[derive(Debug, Serialize)]
+#[derive(Serialize)]
 struct Connection<'a> {
     urls: Vec<String>,
     token: &'a str,
@@ -49,7 +49,6 @@ pub(super) async fn write(
         return Err(Failure::new(Exit::Unavailable, "the node does not know its cluster's members yet")
             .with_hint("see taskd cluster status"));
     }
-    output::eprint_line(&format!("taskd: {} connects to {}", path.display(), urls.join(", ")));
     let name = config.tls.name.unwrap_or_else(|| certificates::NODE_NAME.to_owned());
     let connection = Connection { urls, token, server_name: ca.is_some().then_some(name), ca };
     let json =
@@ -69,7 +68,9 @@ pub(super) async fn write(
             Failure::new(Exit::Failure, message).with_hint("remove it, or choose another name")
         }
         _ => cannot("write", path)(error),
-    })
+    })?;
+    output::eprint_line(&format!("taskd: {} connects to {}", path.display(), connection.urls.join(", ")));
+    Ok(())
 }
 
 /// Returns the CA certificates in PEM format if the node serves HTTPS with its node certificate.
@@ -102,6 +103,12 @@ fn member_urls(status: &ClusterStatus, port: u16) -> Vec<String> {
         if member.encryption.as_ref().is_some_and(|it| it.http_expires_ms.is_none()) {
             output::eprint_line(&format!(
                 "taskd: warning: {} does not serve HTTPS; run there: sudo taskd cluster update --https",
+                member.node
+            ));
+        }
+        if client::net::is_loopback(&member.address) {
+            output::eprint_line(&format!(
+                "taskd: warning: other machines cannot use the loopback address of {}; for them, pass --url",
                 member.node
             ));
         }

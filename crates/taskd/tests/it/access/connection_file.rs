@@ -49,8 +49,13 @@ async fn the_secret_of_a_connection_file_works_after_its_entry_is_installed() {
     );
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(!created.stdout.contains(secret) && !created.stderr.contains(secret));
+    let next = path("shop.json.new");
+    let rotate = ["new", "shop", "--rotate", "-o", "json", "--url", "https://a", "--connection-file", &next];
+    let rotated = token(&rotate).await.json();
+    assert!(rotated["entry"].is_string() && rotated["token"].is_null(), "{rotated}");
     assert_eq!(token(&new).await.code, 1, "the file is not overwritten");
     assert_eq!(fs::read_to_string(&file).unwrap(), written);
+    assert!(fs::exists(&next).unwrap(), "a file with a similar name is not removed");
 
     let bearer = format!("Authorization: Bearer {secret}");
     let task = r#"{ "kind": "shop.charge", "worker": true }"#;
