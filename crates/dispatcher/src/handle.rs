@@ -31,7 +31,7 @@ use crate::core::{Gauges, RunnerSeen};
 use crate::driver::{Class, Driver, Event};
 use crate::event::{Reply, not_leading};
 use crate::output::Term;
-use crate::storage::Log;
+use crate::storage::{Authority, Log};
 
 /// Time limit for the dispatcher's response to a request.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
@@ -56,6 +56,8 @@ pub struct Handle {
     pub(crate) clients: Arc<Clients>,
     /// The log, for reading large payloads and results. A handle can outlive its term, and must not keep the log open.
     pub(crate) log: Weak<dyn Log>,
+    /// The lease, for reads that bypass the loop. It is weak for the same reason as `log`.
+    pub(crate) lease: Weak<dyn Authority>,
     pub(crate) output: Arc<Term>,
     /// Admits one [`restore`](Self::restore) at a time.
     pub(crate) restoring: Arc<Semaphore>,

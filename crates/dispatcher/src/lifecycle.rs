@@ -186,7 +186,8 @@ async fn begin(
     let (drain, stop) = (CancellationToken::new(), CancellationToken::new());
     let bodies = Arc::downgrade(&log);
     let archives = config.archive_backlog_bytes.is_some();
-    let output = config.output.begin_term(Arc::clone(&config.clock), &lease, archives);
+    let output = config.output.begin_term(Arc::clone(&config.clock), archives);
+    let weak_lease = Arc::downgrade(&lease);
     let output_term = Arc::clone(&output.0);
     let parts = Parts {
         node: config.node.clone(),
@@ -221,6 +222,7 @@ async fn begin(
         progress_at,
         clients,
         log: bodies,
+        lease: weak_lease,
         output: output_term,
         permit: None,
         restoring: Arc::new(Semaphore::new(1)),

@@ -5,15 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::{Instant, SharedClock};
 use live_output::{Hub, OutputUsage};
 use proto::archive::{Gap, OutputBacklog, OutputPiece};
 use proto::{AttemptId, TaskId};
 use tokio::sync::Notify;
-
-use crate::storage::Authority;
 
 /// Work that changes the hub in the order of the loop's commits.
 pub(crate) type Job = Box<dyn FnOnce(&mut Hub, Instant) + Send>;
@@ -86,17 +84,12 @@ impl LiveOutput {
     }
 
     /// Begins a term, which lasts until the result is dropped.
-    pub(crate) fn begin_term(&self, clock: SharedClock, lease: &Arc<dyn Authority>, archives: bool) -> Owner {
+    pub(crate) fn begin_term(&self, clock: SharedClock, archives: bool) -> Owner {
         let mut state = lock(&self.0);
         state.end_term();
         state.hub.begin_term(archives);
         state.clock = Some(clock);
-        Owner(Arc::new(Term {
-            output: self.clone(),
-            generation: state.generation,
-            lease: Arc::downgrade(lease),
-            jobs: Jobs::default(),
-        }))
+        Owner(Arc::new(Term { output: self.clone(), generation: state.generation, jobs: Jobs::default() }))
     }
 }
 
@@ -111,8 +104,6 @@ struct Jobs {
 pub(crate) struct Term {
     output: LiveOutput,
     generation: u64,
-    /// A handle can outlive its term, and must not keep the lease alive.
-    lease: Weak<dyn Authority>,
     jobs: Jobs,
 }
 
@@ -125,11 +116,6 @@ impl fmt::Debug for Term {
 impl Term {
     fn state(&self) -> Option<MutexGuard<'_, State>> {
         Some(lock(&self.output.0)).filter(|state| state.generation == self.generation)
-    }
-
-    /// Returns true if no later leader can have served a reader, whose cursor would be ahead of the hub.
-    pub(crate) fn is_leading(&self) -> bool {
-        self.lease.upgrade().is_some_and(|lease| lease.holds())
     }
 
     /// Runs `work` on the hub, and wakes the polls that it affects. Returns `None` after the term.

@@ -79,7 +79,7 @@ impl Handle {
         let subscription = self.output.subscribe(poll.tasks()).ok_or_else(|| not_leading(&self.node))?;
         loop {
             let followed = self.follow_streams(&mut poll, &access).await;
-            let pause = poll.read(&self.output, &access).filter(|_| self.output.is_leading());
+            let pause = poll.read(&self.output, &access).filter(|_| self.holds_lease());
             let pause = pause.ok_or_else(|| not_leading(&self.node))?;
             if poll.has_pages() {
                 break;
@@ -143,6 +143,11 @@ impl Handle {
             attempt.number, attempt.task
         );
         Err(ApiError::new(ApiErrorKind::NotFound, message))
+    }
+
+    /// Returns true if no later leader can have served a reader, whose cursor would be ahead of the hub.
+    fn holds_lease(&self) -> bool {
+        self.lease.upgrade().is_some_and(|lease| lease.holds())
     }
 
     fn with_hub<T>(
