@@ -15,15 +15,15 @@ pub(super) async fn run(output: Output, command: &MachineCommand) -> Result<Exit
         report,
     };
     let outcome = match command {
-        MachineCommand::Init { machines, storage, run } => {
-            Box::pin(cluster::init(machines.clone(), storage.storage(), options(run))).await?
+        MachineCommand::Init { machines, https, storage, run } => {
+            Box::pin(cluster::init(machines.clone(), storage.storage(), *https, options(run))).await?
         }
         MachineCommand::Join { file, run } => Box::pin(cluster::join(file, options(run))).await?,
         MachineCommand::Invite { machine, replaces, run } => {
             Box::pin(cluster::invite(machine.clone(), replaces.clone(), options(run))).await?
         }
-        MachineCommand::Update { machines, run } => {
-            Box::pin(cluster::update(machines.clone(), options(run))).await?
+        MachineCommand::Update { machines, https, run } => {
+            Box::pin(cluster::update(machines.clone(), *https, options(run))).await?
         }
     };
     let text = || {

@@ -41,6 +41,7 @@ mod host;
 mod join_file;
 mod migration;
 mod node;
+mod paths;
 mod peers;
 mod server;
 mod servers;

@@ -1,5 +1,6 @@
 //! `taskd coordination setup`: configures this machine's ZooKeeper as an ensemble member, and checks for a quorum.
 
+mod names;
 mod service;
 mod zookeeper;
 
@@ -166,6 +167,7 @@ pub async fn setup(args: &Options) -> Result<Report, Error> {
     if args.dir.is_none() {
         planned.push(zookeeper::unit()?);
     }
+    let resolves_names = names::plan(args, &members, &mut planned)?;
     if let Some(trust) = trust(args) {
         let mut file = node_file::file(node_file, me, &hosts, args.replace, trust)?;
         let is_new = node_text.as_deref().and_then(node_file::hosts).is_none();
@@ -189,6 +191,9 @@ pub async fn setup(args: &Options) -> Result<Report, Error> {
         // Report the ID, because the bundle may be intended for another machine.
         let id = planned.last().and_then(|file| node_file::id(&file.wanted));
         report.done.extend(id.map(|id| format!("the node ID is {id}, as named in the certificate")));
+    }
+    if resolves_names {
+        report.next.extend(names::apply(args).await?);
     }
     let mut question = None;
     if args.dir.is_none() {

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod debian;
 
 mod files;
+mod hosts_file;
 mod machine;
 mod node_file;
 mod process;

@@ -99,7 +99,7 @@ fn place(index: usize) -> u8 {
 }
 
 /// Returns the addresses of a host, or none if its name cannot be resolved.
-async fn addresses(host: &str) -> Vec<IpAddr> {
+pub(crate) async fn addresses(host: &str) -> Vec<IpAddr> {
     let lookup = tokio::net::lookup_host((host, 0));
     match tokio::time::timeout(RESOLVED_WITHIN, lookup).await {
         Ok(Ok(found)) => found.map(|address| address.ip()).collect(),

@@ -14,7 +14,7 @@ pub(crate) enum MachineCommand {
     /// Create a cluster with TLS and ZooKeeper on its first machine, or grow a single node into one
     #[command(after_help = "\
 Examples:
-  sudo taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
+  sudo taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --https
   sudo taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 \\
     --archive s3://backups/taskd --archive-credentials ./s3.credentials
 
@@ -35,6 +35,9 @@ The command is safe to repeat, and never overwrites a cluster.")]
         /// Node names with IP addresses or host names: three machines, or five to tolerate two failures
         #[arg(required = true, value_name = "NAME=ADDRESS", value_delimiter = ',')]
         machines: Vec<Machine>,
+        /// Serve HTTPS to other machines on port 10680 of every member, including those that join later
+        #[arg(long)]
+        https: bool,
         #[command(flatten)]
         storage: Box<StorageArgs>,
         #[command(flatten)]
@@ -46,8 +49,10 @@ Examples:
   sudo taskd cluster join n2.join
 
 The command installs the certificate, the access rules and the shared settings,
-starts the services, and waits until the node is a member. It is safe to repeat.
-Delete the file afterward, because it contains the node's private key.")]
+starts the services, and waits until the node is a member. Before it starts a
+ZooKeeper server, it checks ports 2888 and 3888 to and from the other servers.
+It is safe to repeat. Delete the file afterward, because it contains the node's
+private key.")]
     Join {
         /// File that taskd cluster init or invite wrote for this machine
         #[arg(value_name = "FILE", value_parser = path())]
@@ -75,10 +80,11 @@ directory. A new machine runs a ZooKeeper server only if it replaces one.")]
         #[command(flatten)]
         run: RunOptions,
     },
-    /// Apply a changed server address, log budget or ZooKeeper package on this machine
+    /// Apply a changed server address, log budget, ZooKeeper package or Java runtime on this machine
     #[command(after_help = "\
 Examples:
   sudo taskd cluster update
+  sudo taskd cluster update --https
   sudo taskd cluster update n1=10.0.0.1 n2=10.0.0.2 n4=10.0.0.4
 
 Run this on one machine at a time. It regenerates the ZooKeeper settings, and
@@ -88,6 +94,9 @@ waits until the other servers form a quorum. Tasks keep running.")]
         /// The new list of servers, as printed by taskd cluster join [default: the current list]
         #[arg(value_name = "NAME=ADDRESS", value_delimiter = ',')]
         machines: Vec<Machine>,
+        /// Serve HTTPS to other machines on this node's HTTP port, with its own certificate
+        #[arg(long)]
+        https: bool,
         #[command(flatten)]
         run: RunOptions,
     },

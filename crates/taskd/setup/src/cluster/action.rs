@@ -42,6 +42,7 @@ pub(super) enum Action {
     ClearLocation,
     InstallArchiveFiles(archive::Files),
     RefreshStores,
+    InstallHostsFile,
     /// Permits the server to vote although its disk is empty.
     GrantVote,
     Start {
@@ -107,6 +108,7 @@ impl Action {
                 "copy the archive's settings and files to /etc/taskd".to_owned()
             }
             Self::RefreshStores => "update ZooKeeper's certificates, if they have changed".to_owned(),
+            Self::InstallHostsFile => "keep the addresses of the servers' names in a file".to_owned(),
             Self::GrantVote => "let the empty ZooKeeper server vote".to_owned(),
             Self::Start { unit, restart: true } => format!("restart {unit}"),
             Self::Start { unit, restart: false } => format!("start {unit}, unless it is running"),
@@ -153,6 +155,7 @@ impl Action {
             Self::ClearLocation => Location::clear_pending()?,
             Self::InstallArchiveFiles(files) => files.install()?,
             Self::RefreshStores => server::install_stores().await?,
+            Self::InstallHostsFile => server::install_hosts_file(host).await?,
             Self::GrantVote => server::initialize()?,
             Self::Start { unit, restart } => host.start(unit, restart).await?,
             Self::AwaitServer { servers, own, needs_quorum } => {

@@ -40,8 +40,8 @@ pub(super) fn decide(survey: &Survey, own: usize, founder: Option<usize>) -> Res
     Ok(Admission::Synchronize { predecessor: compare_lists(survey, own)? })
 }
 
-/// Fails if a serving server disagrees with the list about any entry but `own`. Returns its host for that entry,
-/// if it differs.
+/// Fails if a serving server has the ID of another, or disagrees with the list about any entry but `own`. Returns
+/// its host for that entry, if it differs.
 pub(super) fn compare_lists(survey: &Survey, own: usize) -> Result<Option<String>, Error> {
     let wanted = survey.servers.members().hosts();
     let mut predecessor = None;
@@ -56,6 +56,16 @@ pub(super) fn compare_lists(survey: &Survey, own: usize) -> Result<Option<String
                  Otherwise, first complete `taskd cluster join` or `update` on {name}",
                 running.join(","),
                 wanted.join(",")
+            )));
+        }
+        if let Some(conf) =
+            survey.responses[index].conf.as_ref().filter(|conf| usize::from(conf.id) != index + 1)
+        {
+            return Err(Error::Failed(format!(
+                "{name} runs with the server ID {} instead of {}, so two servers would have one ID. If its disk \
+                 is a copy, replace that machine; see /usr/share/doc/taskd-node/guides/replace-a-machine.md",
+                conf.id,
+                index + 1
             )));
         }
         if running[own] != wanted[own] {

@@ -200,7 +200,8 @@ impl Service {
         else {
             return Self::Stopped;
         };
-        let latest = paths.into_iter().filter_map(|path| fs::metadata(path).ok()).map(changed).max();
+        let files = paths.into_iter().flat_map(|path| [fs::metadata(&path), fs::symlink_metadata(&path)]);
+        let latest = files.flatten().map(changed).max();
         if latest > Some(changed(started)) { Self::Stale } else { Self::Current }
     }
 

@@ -25,18 +25,24 @@ pub struct Storage {
 }
 
 /// Creates the CA, this machine's server and node, and a join file for each other machine. Migrates the data of
-/// a single-node cluster.
+/// a single-node cluster. With `https`, every member serves HTTPS to other machines.
 ///
 /// # Errors
 /// A check or a step failed, or a wait timed out. The command can then be repeated.
-pub async fn init(machines: Vec<Machine>, storage: Storage, options: Options) -> Result<Outcome, Error> {
-    Command::Init(Request { servers: machines.try_into()?, storage }).run(options).await
+pub async fn init(
+    machines: Vec<Machine>,
+    storage: Storage,
+    https: bool,
+    options: Options,
+) -> Result<Outcome, Error> {
+    Command::Init(Request { servers: machines.try_into()?, storage, https }).run(options).await
 }
 
 #[derive(Clone)]
 pub(super) struct Request {
     pub(super) servers: Servers,
     pub(super) storage: Storage,
+    pub(super) https: bool,
 }
 
 pub(super) struct Observed {
@@ -61,7 +67,11 @@ pub(super) struct Observed {
 
 impl Request {
     pub(super) async fn observe(&self, host: &Host, progress: &Progress) -> Result<Observed, Error> {
-        node::check(host).await?;
+        // Each query of an inactive unit makes systemd load it, and log its warnings again.
+        let checks_units = !progress.has_begun();
+        if checks_units {
+            node::check(host).await?;
+        }
         let own = self.servers.local().await?;
         let me = &self.servers.machines()[own];
         let facts = Facts::observe()?;
@@ -88,7 +98,10 @@ impl Request {
             } else {
                 host::require_free_ports(&me.host, &[proto::DEFAULT_PORT])
             },
-            server_prerequisites: server::check_prerequisites(host, &me.host).await,
+            server_prerequisites: match checks_units {
+                true => server::check_prerequisites(host, &me.host).await,
+                false => Ok(()),
+            },
             location: given.map_or(Ok(()), Location::check),
             // An abandoned migration leaves the pending location behind, but not the list of servers.
             pending: if facts.servers.is_some() { Location::pending()? } else { None },
@@ -100,7 +113,7 @@ impl Request {
 
 impl Observation for Observed {
     fn plan(&self, progress: &Progress) -> Result<Plan, Error> {
-        let Self { request: Request { servers, storage }, facts, own, .. } = self;
+        let Self { request: Request { servers, storage, https }, facts, own, .. } = self;
         let me = &servers.machines()[*own];
         let disk = facts.server.disk;
         self.check(me)?;
@@ -115,6 +128,13 @@ impl Observation for Observed {
         if facts.config.coordination.embedded || is_new {
             settings.set_identity(me)?;
             settings.set_ensemble(servers)?;
+            if *https {
+                settings.enable_https(None)?;
+            }
+        } else if *https && settings.https_port().is_none() {
+            let message = "other machines have already joined without HTTPS: run `taskd cluster update --https` \
+                 on each machine";
+            return Err(Error::Usage(message.to_owned()));
         }
         if let Some(location) = location {
             location.apply(&mut settings)?;

@@ -8,14 +8,14 @@ use super::admission::{self, Admission};
 use super::facts::{Facts, Observation};
 use super::host::{self, Host, Options, START_OVER};
 use super::join_file::JoinFile;
-use super::peers::Reports;
+use super::peers::{self, Reports};
 use super::phase::Command;
 use super::plan::{Plan, Progress, Stage};
 use super::server::{self, Disk};
 use super::servers::Servers;
 use super::settings::Settings;
 use super::survey::{self, Survey};
-use super::{Outcome, bundle, node};
+use super::{Outcome, bundle, node, paths};
 use crate::Error;
 use crate::files::Scratch;
 use crate::node_file::ACCESS;
@@ -48,6 +48,8 @@ pub(super) struct Observed {
     pub(super) survey: Option<Survey>,
     /// Whether the host that the quorum still lists under this server's ID runs a server.
     pub(super) is_predecessor_running: bool,
+    /// The connections between the servers. Observed while this machine's disk is empty.
+    pub(super) paths: Vec<paths::Path>,
     /// The other nodes. Observed until one of them has reported the cluster.
     pub(super) peers: Reports,
 }
@@ -65,7 +67,10 @@ struct Role<'a> {
 impl Request {
     pub(super) async fn observe(&self, host: &Host, progress: &Progress) -> Result<Observed, Error> {
         let machine = &self.file.machine;
-        node::check(host).await?;
+        let checks_units = !progress.has_begun();
+        if checks_units {
+            node::check(host).await?;
+        }
         let facts = Facts::observe()?;
         machine.require_local().await?;
         let is_unused = facts.config.coordination.embedded && !facts.has_keeper_data;
@@ -77,12 +82,13 @@ impl Request {
                 true => host::require_free_ports(&machine.host, &[proto::DEFAULT_PORT]),
                 false => Ok(()),
             },
-            server_prerequisites: match self.file.server() {
-                Some(_) => server::check_prerequisites(host, &machine.host).await,
-                None => Ok(()),
+            server_prerequisites: match checks_units && self.file.server().is_some() {
+                true => server::check_prerequisites(host, &machine.host).await,
+                false => Ok(()),
             },
             survey: None,
             is_predecessor_running: false,
+            paths: Vec::new(),
             peers: Reports::default(),
         };
         if !progress.is_pending(Stage::Cluster) {
@@ -90,18 +96,21 @@ impl Request {
         }
         let Role { bundle, server, has_joined } = observed.role(progress)?;
         let tls = bundle::tls(Scratch::new("node.pem", &bundle)?.path())?;
+        let peers = peers::connect(machine, &tls);
         if let Some((servers, own)) = server.filter(|_| progress.is_pending(Stage::Quorum)) {
             let survey = Survey::take(servers, &tls).await;
-            if let Ok(Some(other)) = admission::compare_lists(&survey, own)
-                && observed.facts.server.disk == Disk::Empty
-            {
-                observed.is_predecessor_running = survey::is_listening(&other).await;
+            if observed.facts.server.disk == Disk::Empty {
+                if let Ok(Some(other)) = admission::compare_lists(&survey, own) {
+                    observed.is_predecessor_running = survey::is_listening(&other).await;
+                }
+                observed.paths = paths::probe(&survey, own, &peers).await;
             }
             observed.survey = Some(survey);
         }
         if !has_joined {
-            observed.peers = Reports::collect(&self.file, &tls).await;
+            observed.peers = Reports::collect(&self.file, &peers).await;
         }
+        peers.close().await;
         Ok(observed)
     }
 }
@@ -143,6 +152,7 @@ impl Observation for Observed {
             let restart = !has_joined && facts.server.service.is_outdated(changes_server || votes);
             plan.step(Stage::ServerStart, "Starting ZooKeeper, and waiting for its quorum")
                 .require(may_vote, CHECK_TIMEOUT)
+                .then(paths::unchecked(&self.paths).map(Action::Note))
                 .then(votes.then_some(Action::GrantVote))
                 .then([
                     Action::Start { unit: server::NAME, restart },
@@ -168,6 +178,8 @@ impl Observation for Observed {
             Action::AwaitMember,
             Action::Remind(format!("delete all copies of {}, because it contains secrets", path.display())),
         ]);
+        let verify = "when all machines are ready, run: taskd cluster status --redundant --wait 2m";
+        plan.step(Stage::Report, "").then(server.map(|_| Action::Remind(verify.to_owned())));
         plan.summary = format!("{} is a member of the cluster", file.machine.name);
         Ok(plan)
     }
@@ -219,6 +231,9 @@ impl Observed {
         if self.facts.config.coordination.embedded {
             settings.set_identity(&file.machine)?;
             settings.set_shared(&file.settings)?;
+            if file.https_port.is_some() {
+                settings.enable_https(file.https_port)?;
+            }
         }
         if let Some(servers) = &file.servers {
             settings.set_servers(servers)?;
@@ -243,7 +258,7 @@ impl Observed {
                      create a new join file with `taskd cluster invite`"
                 )))
             }
-            admission => Ok(admission == Admission::Vote),
+            admission => paths::require_open(&self.paths).map(|()| admission == Admission::Vote),
         }
     }
 }

@@ -29,6 +29,8 @@ pub(super) struct JoinFile {
     pub(super) nodes: Vec<String>,
     /// The sections of `taskd.toml` that all nodes share.
     pub(super) settings: String,
+    /// The port on which the members serve HTTPS with their bundles, if they do.
+    pub(super) https_port: Option<u16>,
     /// The contents of `access.toml`, if the cluster has access rules.
     pub(super) access: Option<String>,
     /// The files that the settings of the archive name.
@@ -53,6 +55,7 @@ impl JoinFile {
             migration_ms: None,
             nodes,
             settings: settings.shared()?,
+            https_port: settings.https_port(),
             access: None,
             archive: Files::default(),
             bundle: String::new(),
@@ -122,6 +125,7 @@ mod tests {
             migration_ms: Some(NOW_MS),
             nodes: vec!["x:10601".to_owned()],
             settings: "[tasks]\non_failure = '''echo \"\"\" \\n'''\n".to_owned(),
+            https_port: Some(10_680),
             access: Some("operator = [\"user:root\"]\n".to_owned()),
             archive: Files { credentials: Some("aws_access_key_id = a\n".to_owned()), ca: None },
             bundle: Authority::new(NOW_MS).unwrap().issue(&node, 1, NOW_MS).unwrap().bundle,

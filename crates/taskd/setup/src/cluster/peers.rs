@@ -30,6 +30,12 @@ pub(super) enum State {
     Member,
 }
 
+/// Returns a pool of connections on which this process identifies itself as the node of `machine`.
+pub(super) fn connect(machine: &Machine, tls: &Tls) -> Peers {
+    let network = Encrypted::new(Tcp::shared(), tls.clone(), Dialing::Required);
+    Peers::new(Arc::new(network), Identity::node(machine.name.clone()), CONNECT_TIMEOUT)
+}
+
 /// The state of each node in a join file, by its address.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
@@ -37,12 +43,9 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub(super) async fn collect(file: &JoinFile, tls: &Tls) -> Self {
-        let network = Encrypted::new(Tcp::shared(), tls.clone(), Dialing::Required);
-        let peers = Peers::new(Arc::new(network), Identity::node(file.machine.name.clone()), CONNECT_TIMEOUT);
+    pub(super) async fn collect(file: &JoinFile, peers: &Peers) -> Self {
         let hosts = node_file::hosts(&file.settings).unwrap_or_default();
-        let states = join_all(file.nodes.iter().map(|address| query(&peers, address, &hosts))).await;
-        peers.close().await;
+        let states = join_all(file.nodes.iter().map(|address| query(peers, address, &hosts))).await;
         Self { states: file.nodes.iter().cloned().zip(states).collect() }
     }
 

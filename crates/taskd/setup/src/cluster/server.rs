@@ -1,5 +1,6 @@
 //! The local ZooKeeper server, from the package `taskd-zookeeper`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -8,16 +9,17 @@ use std::time::Duration;
 use atomic_file::if_exists;
 use certificates::{Bundle, ZooKeeperStores, read_credentials};
 use ensemble::{Environment, Paths, Plan, Ports, ZooCfg};
+use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::action::Action;
 use super::facts::Facts;
-use super::host::{self, Host, START_OVER, Service};
+use super::host::{self, COMMAND_TIMEOUT, Host, START_OVER, Service};
 use super::servers::Servers;
 use super::settings::Settings;
-use crate::Error;
 use crate::files::{self, Owner, Planned, cannot};
 use crate::node_file::{self, BUNDLE};
+use crate::{Error, hosts_file, process};
 
 /// The name of the package, its unit and its user.
 pub(super) const NAME: &str = "taskd-zookeeper";
@@ -30,6 +32,9 @@ const ENVIRONMENT: &str = "/etc/taskd-zookeeper/environment";
 const JARS: &str = "/usr/share/taskd-zookeeper/lib";
 const DATA: &str = "/var/lib/taskd-zookeeper";
 const MYID: &str = "/var/lib/taskd-zookeeper/myid";
+
+/// The link with which `update-alternatives` selects the default Java runtime.
+const JAVA_CHOICE: &str = "/etc/alternatives/java";
 
 /// The marker that permits a server with an empty disk to vote. ZooKeeper deletes it at startup.
 const INITIALIZE: &str = "/var/lib/taskd-zookeeper/initialize";
@@ -115,13 +120,15 @@ impl State {
             Some(text) => Environment::with_heap(text, heap_mib),
             None => format!("JAVA_OPTS=\"-Xmx{heap_mib}m\"\n"),
         };
+        let environment = hosts_file::with_option(&environment, servers.members(), Path::new(CONF));
+        let hosts = hosts_file::is_used(&environment, Path::new(CONF)).then_some(Action::InstallHostsFile);
         let zoo_cfg = plan.secure_zoo_cfg(self.zoo_cfg.as_deref().map(ZooCfg::parse).as_ref()).to_string();
         let environment = Action::write(ENVIRONMENT, self.environment.as_deref(), environment);
         let zoo_cfg = Action::write(ZOO_CFG, self.zoo_cfg.as_deref(), zoo_cfg);
         let changes = environment.is_some() || zoo_cfg.is_some();
         let myid = Action::write(MYID, self.myid.as_deref(), plan.myid());
-        // The unit cannot start without `zoo.cfg`, so that file is last.
-        let actions = [environment, myid, Some(Action::RefreshStores), zoo_cfg];
+        // The hosts file is derived from `zoo.cfg`, and must exist before the environment names it.
+        let actions = [myid, Some(Action::RefreshStores), zoo_cfg, hosts, environment];
         Ok(Configuration { actions: actions.into_iter().flatten().collect(), changes })
     }
 }
@@ -138,7 +145,15 @@ pub(super) async fn check_prerequisites(host: &Host, address: &str) -> Result<()
 /// Checks that this machine can run the server at `index`.
 pub(super) fn check(facts: &Facts, index: usize, prerequisites: &Result<(), Error>) -> Result<(), Error> {
     let id = facts.server.myid.as_deref().and_then(|text| ensemble::parse_id(text).ok());
-    let is_own = facts.servers.is_some() && facts.bundle.is_some() && id.map(usize::from) == Some(index + 1);
+    let is_own = facts.bundle.is_some() && id.map(usize::from) == Some(index + 1);
+    // Even a server that has never had a quorum votes without the checks for an empty disk.
+    if facts.server.disk != Disk::Empty && facts.servers.is_none() {
+        return Err(Error::Failed(format!(
+            "{DATA} contains the data of another server. A purge leaves it if the directory is a mount point or \
+             a link. To discard it, run `sudo systemctl stop {NAME}; sudo find {DATA}/ -mindepth 1 -delete`, and \
+             repeat this command"
+        )));
+    }
     if facts.server.disk == Disk::Used && !is_own {
         return Err(Error::Failed(format!("{DATA} contains the data of another server. {START_OVER}")));
     }
@@ -147,9 +162,42 @@ pub(super) fn check(facts: &Facts, index: usize, prerequisites: &Result<(), Erro
 
 /// Writes the key stores, and lets the server read their directory, whatever the operator's umask.
 pub(super) async fn install_stores() -> Result<(), Error> {
-    fs::set_permissions(CONF, fs::Permissions::from_mode(0o755))
+    fs::create_dir_all(CONF)
+        .and_then(|()| fs::set_permissions(CONF, fs::Permissions::from_mode(0o755)))
         .map_err(cannot("change", Path::new(CONF)))?;
     refresh_certificates().await
+}
+
+/// Writes the servers' addresses to a file, and starts the unit that keeps them current.
+pub(super) async fn install_hosts_file(host: &Host) -> Result<(), Error> {
+    let conf = Path::new(CONF);
+    let files = [hosts_file::script(conf)?, hosts_file::unit(NAME, conf)?];
+    files.iter().try_for_each(Planned::write)?;
+    hosts_file::refresh(conf).await?;
+    host.start(&hosts_file::unit_name(NAME), files.iter().any(Planned::changes)).await
+}
+
+/// Returns true if Java, or a library that the running server has loaded, was updated since its start.
+pub(super) async fn has_outdated_runtime() -> Result<bool, Error> {
+    let mut show = Command::new("systemctl");
+    let output =
+        process::output(show.args(["show", "--value", "--property=MainPID", NAME]), COMMAND_TIMEOUT).await?;
+    let pid = String::from_utf8_lossy(&output.stdout);
+    // The file does not exist while the server is restarting.
+    let maps = fs::read(format!("/proc/{}/maps", pid.trim())).unwrap_or_default();
+    let maps = String::from_utf8_lossy(&maps);
+    let loaded = installed_files(&maps);
+    // RPM installs each release of Java in a new directory, and removes the old one.
+    let is_removed = loaded.iter().any(|path| !Path::new(path).exists());
+    Ok(is_removed || Service::observe(NAME, loaded.into_iter().chain([JAVA_CHOICE])) == Service::Stale)
+}
+
+/// Returns the files in `/proc/PID/maps` that a package manager may replace.
+fn installed_files(maps: &str) -> BTreeSet<&str> {
+    let paths = maps
+        .lines()
+        .filter_map(|line| Some(line[line.find('/')?..].trim_end_matches("(deleted)").trim_end()));
+    paths.filter(|path| ["/usr/", "/lib", "/opt/"].iter().any(|root| path.starts_with(root))).collect()
 }
 
 /// Permits the server to vote although its disk is empty. Only the creation of a cluster may do that.
@@ -200,4 +248,18 @@ fn write_stores() -> Result<bool, Error> {
         }
     }
     Ok(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_installed_files_count_as_the_runtime() {
+        let maps = "7f00-7f01 r-xp 00000000 fe:01 12   /usr/lib/jvm/java 17/libjvm.so (deleted)\n\
+                    7f01-7f02 r-xp 00000000 fe:01 13   /lib64/libc.so.6\n\
+                    7f02-7f03 r-xp 00000000 fe:01 14   /tmp/libnetty.so (deleted)\n\
+                    7f03-7f04 rw-p 00000000 00:00 0    [heap]\n";
+        assert_eq!(installed_files(maps), ["/lib64/libc.so.6", "/usr/lib/jvm/java 17/libjvm.so"].into());
+    }
 }

@@ -1,6 +1,6 @@
 //! Edits a node's configuration file for a cluster, and preserves its other contents.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use node_config::{Config, Flags};
@@ -43,7 +43,7 @@ impl Settings {
 
     /// Sets the node's address. A node that listens on all addresses continues to do so.
     pub(super) fn set_address(&mut self, machine: &Machine) -> Result<(), Error> {
-        let present = self.get("node", "listen").and_then(|item| item.as_str()?.parse::<SocketAddr>().ok());
+        let present = self.listen_address("node");
         let wildcard = present.filter(|it| it.ip().is_unspecified() && it.port() == proto::DEFAULT_PORT);
         if wildcard.is_some_and(|it| it.is_ipv6() || !machine.host.contains(':')) {
             return self.set("node", "advertise", &machine.node_address());
@@ -54,6 +54,32 @@ impl Settings {
             None => drop(self.section("node")?.remove("advertise")),
         }
         self.set("node", "listen", &listen)
+    }
+
+    /// Serves HTTPS to other machines with the node's bundle, on `port` or else on the current one. The node
+    /// listens on all addresses, which include virtual IPs, and loopback for clients without TLS.
+    pub(super) fn enable_https(&mut self, port: Option<u16>) -> Result<(), Error> {
+        if self.get("http", "cert").is_some_and(|path| path.as_str() != Some(BUNDLE)) {
+            return Err(Error::Usage(format!(
+                "HTTPS would use {BUNDLE}, but http.cert in {FILE} names another certificate: remove http.cert \
+                 and http.key, or set http.listen yourself"
+            )));
+        }
+        let present = self.listen_address("http");
+        if present.is_none_or(|address| address.ip().is_loopback()) {
+            let is_ipv6 = self.listen_address("node").is_some_and(|address| address.is_ipv6());
+            let all: IpAddr =
+                if is_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+            let port = port.or(present.map(|address| address.port())).unwrap_or(node_config::HTTP_PORT);
+            self.set("http", "listen", &SocketAddr::new(all, port).to_string())?;
+        }
+        self.set("http", "cert", BUNDLE)
+    }
+
+    /// Returns the port on which the node serves HTTPS to other machines with its bundle.
+    pub(super) fn https_port(&self) -> Option<u16> {
+        let address = self.listen_address("http").filter(|address| !address.ip().is_loopback())?;
+        (self.get("http", "cert")?.as_str() == Some(BUNDLE)).then_some(address.port())
     }
 
     /// Replaces the embedded keeper with a new ensemble.
@@ -125,6 +151,10 @@ impl Settings {
 
     pub(super) fn text(&self) -> String {
         self.0.to_string()
+    }
+
+    fn listen_address(&self, section: &str) -> Option<SocketAddr> {
+        self.get(section, "listen")?.as_str()?.trim().parse().ok()
     }
 
     fn get(&self, section: &str, key: &str) -> Option<&Item> {
@@ -221,6 +251,24 @@ mod tests {
                         url = \"s3://bucket/taskd\"\n";
         let file: toml::Table = second.0.to_string().parse().unwrap();
         assert_eq!(file["archive"], toml::Value::Table(expected.parse().unwrap()));
+    }
+
+    #[test]
+    fn https_opens_the_port_that_the_node_already_has() {
+        for (text, port, expected) in [
+            (PACKAGED, None, Some("0.0.0.0:10680")),
+            (PACKAGED, Some(443), Some("0.0.0.0:443")),
+            ("", None, Some("0.0.0.0:10680")),
+            ("node.listen = '[fd00::1]:10601'\nhttp.listen = '[::1]:80'", None, Some("[::]:80")),
+            ("http.listen = '10.0.0.1:80'", Some(443), Some("10.0.0.1:80")),
+            ("http.cert = '/own.pem'", None, None),
+        ] {
+            let mut settings = Settings::parse(text).unwrap();
+            assert_eq!(settings.https_port(), None, "{text}");
+            let listen = settings.enable_https(port).ok().and_then(|()| settings.listen_address("http"));
+            assert_eq!(listen, expected.map(|address| address.parse().unwrap()), "{text}");
+            assert_eq!(settings.https_port(), listen.map(|address| address.port()), "{text}");
+        }
     }
 
     #[test]

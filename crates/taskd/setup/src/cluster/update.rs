@@ -1,11 +1,11 @@
-//! `taskd cluster update`: applies a changed server list, log budget or ZooKeeper package on this machine.
+//! `taskd cluster update`: applies a changed server list, log budget, package or Java runtime.
 
 use std::path::Path;
 use std::time::Duration;
 
 use super::action::Action;
 use super::facts::{Facts, Observation};
-use super::host::Options;
+use super::host::{Options, Service};
 use super::phase::Command;
 use super::plan::{Plan, Progress, Stage};
 use super::servers::{self, Machine, Servers};
@@ -15,21 +15,23 @@ use crate::Error;
 use crate::node_file::BUNDLE;
 
 /// Regenerates this machine's configuration for the servers `machines`, or for its current ones if the list is
-/// empty. Restarts the services that are outdated.
+/// empty. Restarts the services that are outdated. With `https`, the node serves HTTPS to other machines.
 ///
 /// # Errors
 /// A check or a step failed, or a wait timed out. The command can then be repeated.
-pub async fn update(machines: Vec<Machine>, options: Options) -> Result<Outcome, Error> {
+pub async fn update(machines: Vec<Machine>, https: bool, options: Options) -> Result<Outcome, Error> {
     let servers = (!machines.is_empty()).then(|| Servers::try_from(machines)).transpose()?;
-    Command::Update(Request { servers }).run(options).await
+    Command::Update(Request { servers, https }).run(options).await
 }
 
 pub(super) struct Request {
     /// The new list. `None` retains the stored one.
     servers: Option<Servers>,
+    https: bool,
 }
 
 pub(super) struct Observed {
+    pub(super) https: bool,
     pub(super) facts: Facts,
     /// The servers of the new list.
     pub(super) survey: Survey,
@@ -41,14 +43,17 @@ impl Request {
     pub(super) async fn observe(&self) -> Result<Observed, Error> {
         let stored = Servers::require()?;
         let servers = self.servers.as_ref().unwrap_or(&stored);
-        let facts = Facts::observe()?;
+        let mut facts = Facts::observe()?;
+        if facts.server.service == Service::Current && server::has_outdated_runtime().await? {
+            facts.server.service = Service::Stale;
+        }
         let Change { own, moved } = check(&facts, servers)?;
         let address = match moved.filter(|_| moved == own) {
             Some(index) => servers.machines()[index].require_local().await,
             None => Ok(()),
         };
         let survey = Survey::take(servers, &bundle::tls(Path::new(BUNDLE))?).await;
-        Ok(Observed { facts, survey, address })
+        Ok(Observed { https: self.https, facts, survey, address })
     }
 }
 
@@ -71,6 +76,9 @@ impl Observation for Observed {
                 )));
             }
             _ => {}
+        }
+        if self.https {
+            settings.enable_https(None)?;
         }
 
         let mut plan = Plan::default();

@@ -61,9 +61,18 @@ pub(super) async fn link() -> Result<(), Error> {
     run("update-alternatives", &["--set", "zookeeper-conf", OWN]).await
 }
 
+pub(super) fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").exists()
+}
+
+/// Enables and starts another unit.
+pub(super) async fn enable(unit: &str) -> Result<(), Error> {
+    run("systemctl", &["enable", "--now", unit]).await
+}
+
 /// Starts the server, or restarts it.
 pub(super) async fn restart() -> Result<(), Error> {
-    if Path::new("/run/systemd/system").exists() {
+    if has_systemd() {
         run("systemctl", &["daemon-reload"]).await?;
         run("systemctl", &["restart", "zookeeper"]).await
     } else {

@@ -6,7 +6,7 @@ const PREPARED: &[Stage] = &[Stage::Certificates, Stage::JoinFiles, Stage::Confi
 
 fn first_machine() -> Observed {
     Observed {
-        request: Request { servers: servers(), storage: Storage::default() },
+        request: Request { servers: servers(), storage: Storage::default(), https: false },
         facts: empty("a"),
         own: 0,
         now_ms: NOW_MS,
@@ -26,7 +26,7 @@ fn a_new_cluster_gets_its_first_vote_from_a_new_plan() {
         "create the CA",
         "write b.join",
         "write c.join",
-        "zoo.cfg\nobserve\nlet the empty ZooKeeper server vote\nstart taskd-zookeeper",
+        "environment\nobserve\nlet the empty ZooKeeper server vote\nstart taskd-zookeeper",
         "responds\nobserve\nwrite /etc/taskd/taskd.toml\nobserve\nstart taskd-node",
         "!member",
     ];
@@ -38,7 +38,7 @@ fn a_new_cluster_gets_its_first_vote_from_a_new_plan() {
             (|it| it.running = "b=y".parse().ok(), PREPARED, &["b (y) already runs a ZooKeeper server"]),
             (|it| it.node_port = failure("port"), &[], &["Failed(\"port"]),
             (|it| it.server_prerequisites = failure("package"), &[], &["Failed(\"package"]),
-            (|it| it.facts.server.disk = Disk::Used, &[], &["the data of another server"]),
+            (|it| it.facts.server.disk = Disk::Used, &[], &["the data of another server", "-delete"]),
             (|it| it.facts.config.coordination.embedded = false, &[], &["node already belongs"]),
             (
                 |it| {
@@ -60,6 +60,7 @@ fn a_repetition_never_replaces_a_cluster() {
         &[
             (|_| {}, &[], &unchanged),
             (|it| it.facts.server.service = Service::Stale, &[], &unchanged),
+            (|it| it.request.https = true, &[], &["Usage", "update --https"]),
             (|it| it.facts.node = Service::Stale, &[], &unchanged),
             (|it| it.facts.server.disk = Disk::Empty, &[], &["node already belongs"]),
             (|it| it.request.servers = "a=x b=y c=w".parse().unwrap(), &[], &["machine already belongs"]),
@@ -116,4 +117,19 @@ fn a_migration_blocks_the_node_before_it_moves_the_data() {
             ),
         ],
     );
+}
+
+#[test]
+fn the_join_files_pass_on_https() {
+    for (https, expected) in [(false, None), (true, Some(10_680))] {
+        let mut observed = first_machine();
+        observed.request.https = https;
+        let steps = observed.plan(&Progress::default()).unwrap().steps;
+        let ports = steps.into_iter().flat_map(|step| step.actions).filter_map(|action| match action {
+            Action::WriteJoinFile { file, .. } => Some(file.https_port),
+            Action::StoreSettings(settings) => Some(settings.https_port()),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(ports), [expected; 3]);
+    }
 }

@@ -1,8 +1,10 @@
 use certificates::{Authority, Participant};
+use proto::ensemble::PortVerdict;
 
 use super::*;
 use crate::cluster::join::{Observed, Request};
 use crate::cluster::join_file::JoinFile;
+use crate::cluster::paths::Path;
 use crate::cluster::peers::{Reports, State};
 
 const CONFIGURED: &[Stage] = &[Stage::Check, Stage::Configuration];
@@ -27,6 +29,7 @@ fn newcomer() -> Observed {
         server_prerequisites: Ok(()),
         survey: Some(survey(LIST, ["looking", "off", "off"])),
         is_predecessor_running: false,
+        paths: Vec::new(),
         peers: founder(State::New),
     }
 }
@@ -41,7 +44,7 @@ fn an_empty_server_votes_only_while_the_cluster_is_new() {
     check::<Observed>(
         newcomer,
         &[
-            (|_| {}, &[], &["begin\nwrite /etc/taskd/node.pem", "zoo.cfg\nobserve\nlet the empty"]),
+            (|_| {}, &[], &["begin\nwrite /etc/taskd/node.pem", "environment\nobserve\nlet the empty"]),
             (|_| {}, CONFIGURED, &["begin\nlet the empty ZooKeeper server vote"]),
             (|it| it.peers = founder(State::Disconnected), &[], &blocked),
             (|it| it.peers = founder(State::Disconnected), CONFIGURED, &blocked),
@@ -103,6 +106,32 @@ fn a_member_keeps_its_settings_and_its_identity() {
                 &["belongs to another cluster"],
             ),
             (|it| it.facts.config.tls.cert = None, &[], &["node already belongs"]),
+        ],
+    );
+}
+
+#[test]
+fn a_blocked_path_or_a_duplicate_id_prevents_the_start() {
+    fn inbound(verdict: PortVerdict) -> Vec<Path> {
+        vec![Path { from: "a=x".parse().unwrap(), to: "c=z".parse().unwrap(), port: 3888, verdict }]
+    }
+    let blocked = ["begin\nwait, because a cannot connect to port 3888 of c at z (dropped)", "!vote"];
+    check::<Observed>(
+        newcomer,
+        &[
+            (|it| it.paths = inbound(PortVerdict::Blocked("dropped".to_owned())), &[], &blocked),
+            (|it| it.paths = inbound(PortVerdict::Blocked("dropped".to_owned())), CONFIGURED, &blocked),
+            (|it| it.paths = inbound(PortVerdict::Unknown), CONFIGURED, &["begin\nlet the empty"]),
+            (
+                |it| {
+                    let mut survey = survey(LIST, ["xyz", "xyz", "off"]);
+                    survey.responses[1].conf.as_mut().unwrap().id = 3;
+                    it.survey = Some(survey);
+                },
+                &[],
+                &["begin\nwait, because b runs with the server ID 3 instead of 2"],
+            ),
+            (|it| it.facts.server.disk = Disk::Initialized, &[], &["the data of another server", "-delete"]),
         ],
     );
 }

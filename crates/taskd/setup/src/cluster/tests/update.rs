@@ -2,7 +2,7 @@ use super::*;
 use crate::cluster::update::Observed;
 
 fn healthy() -> Observed {
-    Observed { facts: member(0), survey: survey(LIST, ["xyz"; 3]), address: Ok(()) }
+    Observed { https: false, facts: member(0), survey: survey(LIST, ["xyz"; 3]), address: Ok(()) }
 }
 
 #[test]
@@ -19,7 +19,7 @@ fn only_outdated_services_restart() {
             (
                 |it| it.survey = survey("a=x b=y d=w", ["xyz", "xyz", "xyw"]),
                 &[],
-                &["servers", "zoo.cfg\nobserve\nrestart taskd-zookeeper", "observe\nrestart taskd-node"],
+                &["servers", "zoo.cfg", "observe\nrestart taskd-zookeeper", "observe\nrestart taskd-node"],
             ),
             (
                 |it| it.survey = survey("a=x b=y d=w", ["xyz", "xyz", "off"]),
@@ -27,6 +27,12 @@ fn only_outdated_services_restart() {
                 &["let that machine join first"],
             ),
             (|it| it.survey = survey("d=x b=y c=z", ["xyz"; 3]), &[], &["Usage", "must keep its position"]),
+            (|it| it.https = true, &[], &["taskd.toml", "restart taskd-node", "!restart taskd-zoo"]),
+            (
+                |it| it.facts.server.environment = Some("JAVA_OPTS=\"-Xmx1024m\"".to_owned()),
+                &[],
+                &["in a file\nwrite /etc/taskd-zookeeper/environment\nobserve\nrestart taskd-zookeeper"],
+            ),
             (|it| it.facts.is_node_blocked = true, &[], &["has not finished joining"]),
             (
                 |it| {
