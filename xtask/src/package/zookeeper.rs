@@ -25,6 +25,7 @@ fn files(workspace: &Workspace, jars: &ZooKeeperJars) -> Vec<(PathBuf, String)> 
         (jars.lib(), format!("usr/share/{NAME}/lib")),
         (etc.join("simplelogger.properties"), format!("usr/share/{NAME}/conf/simplelogger.properties")),
         (etc.join("watchdog"), format!("usr/share/{NAME}/watchdog")),
+        (etc.join("needrestart.conf"), format!("etc/needrestart/conf.d/{NAME}.conf")),
         (etc.join("sysusers.conf"), format!("usr/lib/sysusers.d/{NAME}.conf")),
         (etc.join("copyright"), format!("{doc}/copyright")),
         (jars.sources(), format!("{doc}/sources")),
