@@ -3,10 +3,12 @@
 //! [`guide`] describes how a page is read. Every command must succeed. The outcome of each procedure is then checked through JSON
 //! output and exit codes, never through the wording of a message.
 
+mod application;
 mod ensemble;
 mod membership;
 mod operator;
 mod submitter;
+mod upkeep;
 mod workload;
 
 use std::fs;
@@ -16,8 +18,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use serde_json::Value;
+use tooling::sdk;
 use tooling::workspace::{Profile, Workspace};
 
+use self::ensemble::Https;
 use self::operator::{Operator, eventually, items};
 use self::submitter::with_submissions;
 use self::workload::Workload;
@@ -30,6 +34,8 @@ const PROMISED: Duration = Duration::from_secs(600);
 const ONE: &[u8] = &[1];
 const THREE: &[u8] = &[1, 2, 3];
 const INIT: &str = "taskd cluster init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3";
+const INSTALL: &str = "apt-get install -y ./taskd-*.deb";
+const VERIFY: &str = "taskd cluster status --redundant --wait 2m";
 const UNITS: &str = "taskd-node taskd-zookeeper";
 /// Exit code of `taskd task show` for an unknown task.
 const NOT_FOUND: i32 = 4;
@@ -41,6 +47,9 @@ struct Procedure(&'static str, &'static str);
 const INSTALL_ONE: Procedure = Procedure("install.md", "One machine");
 const INSTALL_THREE: Procedure = Procedure("install.md", "Three machines");
 const ADD_NODE: Procedure = Procedure("install.md", "Add a node");
+const START_OVER: Procedure = Procedure("install.md", "Start over");
+const APPLICATION: Procedure = Procedure("connect-an-application.md", "Create a token and start a worker");
+const CHANGE_ADDRESS: Procedure = Procedure("replace-a-machine.md", "Change a machine's address");
 const CONNECT: Procedure = Procedure("tls.md", "Connect from another machine");
 const RENEW: Procedure = Procedure("tls.md", "Renew certificates");
 const CHANGE_PASSWORD: Procedure = Procedure("zookeeper.md", "Change the password");
@@ -85,6 +94,10 @@ pub(super) struct Options {
 enum Scenario {
     /// Install three machines; monitor, maintain and reboot them; and restore a backup
     Cluster,
+    /// Install three machines and a Python worker on a fourth, count the commands, and cut a node's power
+    Application,
+    /// Install three machines by name behind a firewall; update Java, change addresses, and start over
+    Upkeep,
     /// Install one machine and restore a backup; then grow to three and add a node, with interruptions
     Grow,
     /// Install three machines and replace each of them, with interruptions
@@ -106,7 +119,7 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         None => package::build(workspace, Profile::from_dev_flag(options.dev), dir.path())?,
     };
     let packages = [node, package::zookeeper(dir.path())];
-    let run = |name: &str, count: u8, scenario: fn(&mut Operator) -> Result<()>| {
+    let run = |name: &str, count: u8, scenario: &dyn Fn(&mut Operator) -> Result<()>| {
         let start = Instant::now();
         let mut operator = Operator::boot(&workspace.root, &debian, &packages, count)?;
         scenario(&mut operator)
@@ -116,15 +129,20 @@ pub(super) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         Ok(())
     };
     if options.sample {
-        return run("sample", 3, |operator| install(operator));
+        return run("sample", 3, &|operator| install(operator));
     }
     let scenarios = options.only.as_ref().map_or(Scenario::value_variants(), std::slice::from_ref);
     scenarios.iter().try_for_each(|scenario| match scenario {
-        Scenario::Cluster => run("cluster", 3, cluster),
-        Scenario::Grow => run("grow", 4, membership::grow),
-        Scenario::Replace => run("replace", 4, membership::replace),
-        Scenario::Wiped => run("wiped", 3, membership::wiped),
-        Scenario::Debian => run("debian", 4, membership::debian),
+        Scenario::Cluster => run("cluster", 3, &cluster),
+        Scenario::Application => {
+            let wheel = sdk::build_wheel(workspace, dir.path())?;
+            run("application", 4, &|operator| application::connect(operator, &wheel))
+        }
+        Scenario::Upkeep => run("upkeep", 3, &upkeep::maintain),
+        Scenario::Grow => run("grow", 4, &membership::grow),
+        Scenario::Replace => run("replace", 4, &membership::replace),
+        Scenario::Wiped => run("wiped", 3, &membership::wiped),
+        Scenario::Debian => run("debian", 4, &membership::debian),
     })
 }
 
@@ -138,7 +156,7 @@ fn install(operator: &Operator) -> Result<()> {
     operator.run(1, "cd /usr/share/doc/taskd-node && ls CHANGELOG.md SECURITY.md guides/install.md && ! test -e internals")?;
     recommended_ensemble(operator)?;
     ensemble::is_quiet(operator)?;
-    ensemble::is_secure(operator, THREE)?;
+    ensemble::is_secure(operator, THREE, Https::Enabled)?;
     repeat_init(operator)?;
     renew(operator)?;
     // Checked last, so that a slow machine does not hide other failures.
@@ -284,6 +302,15 @@ mod tests {
         assert_eq!(copies, THREE.len() - 1);
     }
 
+    #[test]
+    fn procedures_for_several_machines_end_with_a_check_of_the_redundancy() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        for procedure in [INSTALL_THREE, REPLACE, CHANGE_ADDRESS, GROW_MIGRATE, RESTORE_CLUSTER] {
+            let last = procedure.steps(&root, THREE).unwrap().pop().unwrap();
+            assert!(last.script.contains("--redundant"), "{procedure:?}");
+        }
+    }
+
     /// Finds a renamed heading or an unplaced step without booting a machine.
     #[test]
     fn every_procedure_can_be_read() {
@@ -291,6 +318,9 @@ mod tests {
         let cluster = [
             INSTALL_THREE,
             ADD_NODE,
+            START_OVER,
+            APPLICATION,
+            CHANGE_ADDRESS,
             CONNECT,
             RENEW,
             CHANGE_PASSWORD,

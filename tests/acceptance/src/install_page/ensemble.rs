@@ -5,12 +5,20 @@ use anyhow::{Context, Result, ensure};
 use super::operator::{Operator, eventually};
 
 const NODE_PORT: u16 = 10_601;
+const HTTPS_PORT: u16 = 10_680;
 const CLIENT_PORT: u16 = 2281;
 /// The port on which only ZooKeeper's leader listens.
 const QUORUM_PORT: u16 = 2888;
 const ELECTION_PORT: u16 = 3888;
 const SSH_PORT: u16 = 22;
 const AS_NODE: &str = "-cert /etc/taskd/node.pem";
+
+/// Whether the members were told to serve HTTPS to other machines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Https {
+    Enabled,
+    Disabled,
+}
 
 /// Returns a command that opens a TLS connection.
 fn connect(number: u8, port: u16, options: &str) -> String {
@@ -37,15 +45,16 @@ pub(super) fn leader(operator: &Operator, servers: &[u8]) -> Result<u8> {
     })
 }
 
-/// Checks that every port on the network requires a certificate, and that the quorum ports reject that of a
-/// client. n1 must have the CA.
-pub(super) fn is_secure(operator: &Operator, servers: &[u8]) -> Result<()> {
+/// Checks that every port on the network requires a certificate or a token, and that the quorum ports reject a
+/// client's certificate. n1 must have the CA.
+pub(super) fn is_secure(operator: &Operator, servers: &[u8], https: Https) -> Result<()> {
     operator.run(1, "cd /run && taskd cert client probe")?;
     let leader = leader(operator, servers)?;
     for &number in servers {
         let quorum_ports =
             if number == leader { &[QUORUM_PORT, ELECTION_PORT][..] } else { &[ELECTION_PORT] };
-        let expected = [&[SSH_PORT, CLIENT_PORT], quorum_ports, &[NODE_PORT]].concat();
+        let mut expected = [&[SSH_PORT, CLIENT_PORT], quorum_ports, &[NODE_PORT]].concat();
+        expected.extend((https == Https::Enabled).then_some(HTTPS_PORT));
         let found = network_ports(operator, number)?;
         ensure!(found == expected, "n{number} listens on {found:?} instead of {expected:?}");
 
@@ -79,11 +88,23 @@ pub(super) fn is_secure(operator: &Operator, servers: &[u8]) -> Result<()> {
             "n{number} accepts a plaintext client"
         );
 
+        if https == Https::Enabled {
+            let status = |from: u8, url: String| {
+                let options =
+                    "--silent --cacert /etc/taskd/node.pem --output /dev/null --write-out '%{http_code}'";
+                operator.run(from, &format!("curl {options} {url}:{HTTPS_PORT}/v1/tasks"))
+            };
+            let anonymous = status(remote, format!("https://n{number}"))?;
+            ensure!(anonymous == "403", "n{number} responds with {anonymous} to a client without a token");
+            let local = status(number, "http://127.0.0.1".to_owned())?;
+            ensure!(local == "200", "n{number} responds with {local} to a local client");
+        }
+
         let search = "sudo -u taskd-task grep -rls 'PRIVATE KEY' /etc/taskd /etc/taskd-zookeeper || true";
         let readable = operator.run(number, search)?;
         ensure!(readable.is_empty(), "tasks on n{number} can read private keys: {readable}");
     }
-    println!("every port requires a certificate, and the quorum ports reject that of a client");
+    println!("every port requires credentials, and the quorum ports reject a client's certificate");
     Ok(())
 }
 

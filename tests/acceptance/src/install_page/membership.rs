@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
+use super::ensemble::Https;
 use super::operator::{Operator, eventually};
 use super::submitter::with_submissions;
 use super::workload::Workload;
 use super::{
-    ADD_NODE, GROW_MIGRATE, GROW_PREPARE, INIT, INSTALL_ONE, INSTALL_THREE, ONE, OWN_BUNDLES, OWN_ENSEMBLE,
-    OWN_TLS, REPLACE, RESTORE_ONE, THREE, ensemble, restore,
+    ADD_NODE, GROW_MIGRATE, GROW_PREPARE, INIT, INSTALL, INSTALL_ONE, INSTALL_THREE, ONE, OWN_BUNDLES,
+    OWN_ENSEMBLE, OWN_TLS, REPLACE, RESTORE_ONE, THREE, VERIFY, ensemble, restore,
 };
 use crate::machines::Disk;
 
-const INSTALL: &str = "apt-get install -y ./taskd-*.deb";
 const FOUR: &[u8] = &[1, 2, 3, 4];
 /// Time for which empty servers must not serve. A new ensemble needs about 10 s on two cores.
 const NO_QUORUM_FOR: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ pub(super) fn grow(operator: &mut Operator) -> Result<()> {
     with_submissions(operator, 1, |operator| operator.follow(GROW_MIGRATE, THREE))?;
     operator.healthy(THREE)?;
     workload.verify(operator, THREE, &[])?;
-    ensemble::is_secure(operator, THREE)?;
+    ensemble::is_secure(operator, THREE, Https::Disabled)?;
 
     add_node(operator)?;
     operator.run(1, "taskd db verify").map(drop)
@@ -57,7 +57,7 @@ pub(super) fn replace(operator: &mut Operator) -> Result<()> {
     })?;
     operator.healthy(nodes)?;
     workload.verify(operator, nodes, &[3])?;
-    ensemble::is_secure(operator, nodes)?;
+    ensemble::is_secure(operator, nodes, Https::Enabled)?;
 
     reinstall(operator, 2, 1, nodes)?;
     operator.run(1, "scp -rp /etc/taskd/ca n2:/etc/taskd/")?;
@@ -160,6 +160,7 @@ pub(super) fn debian(operator: &mut Operator) -> Result<()> {
     for &number in THREE {
         operator.run(number, "systemctl enable --now taskd-node")?;
     }
+    operator.show(1, VERIFY)?;
     operator.healthy(THREE)?;
     let before = operator.invocations(THREE, "zookeeper")?;
     operator.run(1, SETUP)?;

@@ -62,11 +62,16 @@ impl Operator {
         Ok(())
     }
 
+    /// Reads a procedure. "Each machine" refers to `all`.
+    pub(super) fn read(&self, procedure: Procedure, all: &[u8]) -> Result<Vec<Step>> {
+        procedure.steps(&self.root, all)
+    }
+
     /// Runs a procedure as written. Every command must succeed. "Each machine" refers to `all`.
     pub(super) fn follow(&self, procedure: Procedure, all: &[u8]) -> Result<()> {
         let Procedure(page, heading) = procedure;
         println!("== {page}: {heading}");
-        let steps = procedure.steps(&self.root, all)?;
+        let steps = self.read(procedure, all)?;
         let followed = thread::scope(|scope| {
             let mut running = None;
             let mut is_input_pending = false;
@@ -88,7 +93,7 @@ impl Operator {
         followed.with_context(|| format!("{page}: {heading}"))
     }
 
-    fn step(&self, step: &Step, repeats: bool) -> Result<()> {
+    pub(super) fn step(&self, step: &Step, repeats: bool) -> Result<()> {
         let Step { machines, expected, script, .. } = step;
         machines.iter().try_for_each(|&number| {
             let run = || {
@@ -153,7 +158,7 @@ impl Operator {
 
     /// Prints the end of each service's log on a machine.
     pub(super) fn print_log(&self, number: u8) {
-        let units = "taskd-node '*zookeeper*' prometheus";
+        let units = "taskd-node '*zookeeper*' prometheus 'worker*'";
         let log =
             self.run(number, &format!("for unit in {units}; do journalctl -q -n 30 -u \"$unit\"; done; :"));
         eprintln!("log of n{number}:\n{}", log.unwrap_or_else(|error| format!("{error:#}")));
