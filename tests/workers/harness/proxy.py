@@ -10,13 +10,16 @@ import time
 from collections.abc import Callable
 
 CONTENT_LENGTH = re.compile(rb"^content-length: *(\d+)", re.IGNORECASE | re.MULTILINE)
+INTERIM = re.compile(rb"HTTP/1\.1 1\d\d ")
 TOO_LARGE = b"HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 TIMED_OUT = b"HTTP/1.1 504 Gateway Timeout\r\nContent-Length: 0\r\n\r\n"
 
 
 async def read_response(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
-    """Returns the head and the body of a response that is not streamed."""
+    """Returns the head and the body of a response that is not streamed. An interim response has no body."""
     head = await reader.readuntil(b"\r\n\r\n")
+    if INTERIM.match(head):
+        return head, b""
     length = CONTENT_LENGTH.search(head)
     return head, await (reader.readexactly(int(length[1])) if length else reader.read())
 
@@ -91,6 +94,10 @@ class Proxy:
         while True:
             head, body = await read_response(reader)
             await self._reachable()
+            if INTERIM.match(head):
+                self.forwarded_bytes += len(head)
+                writer.write(head)
+                continue
             if self._drop(body):
                 self.dropped += 1
                 return
