@@ -21,7 +21,7 @@ from harness.cluster import Cluster, Node, short_fence, single_node
 from harness.processes import DEADLINE_S, Process, free_port, poll, run
 from harness.proxy import Proxy
 from harness.sdks import CLIENTS
-from taskd_worker import RequestError, ResultExpired
+from taskd_worker import App, RequestError, ResultExpired
 
 celery: Any = importlib.import_module("celery")
 errors: Any = importlib.import_module("celery.exceptions")
@@ -1481,3 +1481,22 @@ def test_a_token_with_grants_is_sufficient(stack: contextlib.ExitStack, tmp_path
         pytest.raises(kombu_errors.OperationalError),
     ):
         shop.add.delay(1, 1)
+
+
+def test_edition_enables_live_logs_and_a_task_writes_to_its_stream(other: Site) -> None:
+    other.options["edition"] = "0.7"
+    other.worker(settings={"imports": ["frameworks.celery_output"]})
+    results = {word: shop.app.send_task("shop.recite", [word]) for word in ("ä€😀", "öß")}
+    tasks = {word: result.id.replace("-", "") for word, result in results.items()}
+
+    def logged(task: str) -> list[str]:
+        return re.findall(r"(?:logged|printed) \S+", other.node.cli("task", "logs", task, check=False))
+
+    for word, task in tasks.items():
+        poll("the live log", lambda: logged(task) == [f"logged {word}"])  # noqa: B023
+    other.open("recite")
+    reader = App(str(other.options["name"]), url=other.node.url)
+    for word, task in tasks.items():
+        events = list(reader.handle(task).stream(timeout=DEADLINE_S))
+        assert ("".join(event.text for event in events), events[-1].state) == (f"{word}!", "succeeded")
+        poll("the whole log", lambda: logged(task) == [f"logged {word}", f"printed {word}"])  # noqa: B023

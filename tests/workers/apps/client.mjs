@@ -1,11 +1,13 @@
 // Calls the TypeScript client for each JSON request on standard input. `client.py` accepts the same requests.
 
+import { Buffer } from "node:buffer";
 import process from "node:process";
 import { createInterface } from "node:readline";
 
 import { chain, group } from "taskd-worker";
 
 const apps = new Map();
+const stalled = [];
 
 function configure(tasks, { task, options }) {
   const camelCase = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
@@ -16,6 +18,22 @@ function build(tasks, plan) {
   if (plan.chain) return chain(...plan.chain.map((part) => build(tasks, part)));
   if (plan.group) return group(plan.group.map((part) => build(tasks, part)));
   return configure(tasks, plan)[plan.pipe ? "pipe" : "step"](...plan.args);
+}
+
+async function read(stream, size) {
+  const events = [];
+  for await (const { type, text, cursor, task, attempt, step = null, missingBytes = null, state = null } of stream) {
+    events.push({ type, text, cursor, task, attempt, step, missing_bytes: missingBytes, state });
+    size -= Buffer.byteLength(text);
+    if (size <= 0) break;
+  }
+  return events;
+}
+
+async function stall(handle, count) {
+  const readers = Array.from({ length: count }, () => handle.stream());
+  stalled.push(...readers);
+  await Promise.all(readers.map((reader) => reader.next()));
 }
 
 async function call({ app, tasks }, request) {
@@ -48,6 +66,10 @@ async function call({ app, tasks }, request) {
     }
     case "get":
       return app.handle(id).get(request.name, wait);
+    case "stream":
+      return read(app.handle(id).stream({ after: request.after, ...wait }), request.size ?? Infinity);
+    case "stall":
+      return stall(app.handle(id), request.readers);
   }
   throw new Error(`unknown call ${request.call}`);
 }

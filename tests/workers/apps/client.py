@@ -1,7 +1,9 @@
 """Calls the Python client for each JSON request on standard input. `client.mjs` accepts the same requests."""
 
+import dataclasses
 import importlib
 import json
+import math
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +13,7 @@ from taskd_worker import App, TaskFailed, chain, group
 
 apps: dict[str, tuple[App, dict[str, Any]]] = {}
 output = threading.Lock()
+stalled: list[object] = []
 
 
 def build(tasks: dict[str, Any], plan: dict[str, Any]) -> Any:
@@ -20,6 +23,24 @@ def build(tasks: dict[str, Any], plan: dict[str, Any]) -> Any:
         return group(build(tasks, part) for part in plan["group"])
     task = tasks[plan["task"]].using(**plan["options"])
     return (task.pipe if plan["pipe"] else task.step)(*plan["args"])
+
+
+def read(app: App, request: dict[str, Any]) -> list[object]:
+    events: list[object] = []
+    remaining = request["size"] or math.inf
+    for event in app.handle(request["id"]).stream(after=request["after"], timeout=request["timeout"]):
+        events.append(dataclasses.asdict(event))
+        remaining -= len(event.text.encode())
+        if remaining <= 0:
+            break
+    return events
+
+
+def stall(app: App, request: dict[str, Any]) -> None:
+    readers = [app.handle(request["id"]).stream() for _ in range(request["readers"])]
+    stalled.extend(readers)
+    with ThreadPoolExecutor(100) as threads:
+        list(threads.map(next, readers))
 
 
 def call(app: App, tasks: dict[str, Any], request: dict[str, Any]) -> Any:
@@ -51,6 +72,10 @@ def call(app: App, tasks: dict[str, Any], request: dict[str, Any]) -> Any:
             return workflow.send_or_start(request["topic"], request["value"], key=request["key"]).id
         case "get":
             return app.handle(request["id"]).get(request["name"], timeout=request["timeout"])
+        case "stream":
+            return read(app, request)
+        case "stall":
+            return stall(app, request)
     raise NotImplementedError(request["call"])
 
 

@@ -74,6 +74,15 @@ def is_running(pid: int) -> bool:
         return False
 
 
+def descendants(pid: int) -> set[int]:
+    found: set[int] = set()
+    for children in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(OSError):
+            for child in map(int, children.read_text().split()):
+                found |= {child, *descendants(child)}
+    return found
+
+
 def find_program(variable: str, name: str) -> Path | None:
     """Returns the program that an environment variable names, or else the one on the path."""
     found = os.environ.get(variable) or shutil.which(name)

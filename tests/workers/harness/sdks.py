@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import os
 import shutil
 import sys
 import threading
@@ -88,6 +89,7 @@ class ClientProcess:
     def __init__(self, process: Process) -> None:
         assert process.child.stdin and process.child.stdout
         self._process = process
+        self.pid = process.child.pid
         self._requests, self._responses = process.child.stdin, process.child.stdout
         self._numbers = itertools.count()
         self._pending: dict[int, Future[Any]] = {}
@@ -170,6 +172,16 @@ class Client:
     def get(self, task: str, name: str, timeout_s: float = DEADLINE_S) -> Any:
         return self._call("get", id=task, name=name, timeout=timeout_s)
 
+    def stream(
+        self, task: str, after: str | None = None, size: int | None = None, timeout_s: float = DEADLINE_S
+    ) -> list[Any]:
+        """Returns the events up to the end, or until their text has at least `size` bytes."""
+        return list(self._call("stream", id=task, after=after, size=size, timeout=timeout_s))
+
+    def stall(self, task: str, readers: int) -> None:
+        """Starts readers that consume one event, and then remain open."""
+        self._call("stall", id=task, readers=readers)
+
     def _call(self, call: str, **fields: object) -> Any:
         return self.process.call({"app": self.app, "module": self.module, "call": call, **fields})
 
@@ -217,6 +229,7 @@ class Project:
         token: str = "",
         module: str = "handlers",
         env: Mapping[str, str] | None = None,
+        is_logged: bool = True,
     ) -> "Worker":
         """Starts a worker. For Rust, `url` is an RPC address, and `app` is the value of the label `app`."""
         name = f"{runtime}-{next(self._numbers)}"
@@ -226,7 +239,8 @@ class Project:
         if self._rust_worker:
             commands[RUST] = [str(self._rust_worker), "--address", url]
         command = [*commands[runtime], "--name", name, *flags]
-        worker = Worker(name, Process(command, self.directory / f"{app}-{name}.log", env=env))
+        log = self.directory / f"{app}-{name}.log" if is_logged else Path(os.devnull)
+        worker = Worker(name, Process(command, log, cwd=self.directory, env=env))
         self.stack.callback(worker.process.close)
         return worker
 

@@ -165,6 +165,8 @@ pub(super) const SUITES: &[Suite] = &[
         "Values of 32 MiB, and the SDKs, integrations and CLI of 0.6 beside large values"),
     suite("values-faults", 4, 120, Production, "test --workers --long test_values_faults.py",
         "Two pipelines of 200 pages on SeaweedFS, while workers, nodes and the storage fail"),
+    suite("output-faults", 3, ALONE, Production, "test --workers --long test_output_faults.py",
+        "Streams and logs through worker kills, leader changes and reconnections; floods with stalled readers"),
     suite("agents", 4, 80, Production, "test --workers --long test_agents.py",
         "The agent examples with faults during a model call and an approval, in test mode, and for 90 turns"),
     suite("examples", 2, 100, Production, "test --workers --long test_cleanup_examples.py",

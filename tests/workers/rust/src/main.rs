@@ -19,6 +19,7 @@ macro_rules! kind {
 mod calls;
 mod failing;
 mod foreign;
+mod output;
 mod recording;
 mod running;
 
@@ -66,5 +67,6 @@ async fn main() -> Result<()> {
     for register in [calls::register, failing::register, running::register] {
         worker = register(worker);
     }
+    worker = output::register(worker, client.clone());
     Ok(foreign::register(worker, client).run().await?)
 }

@@ -41,6 +41,7 @@ pub(super) const SUITES: &[Suite] = &[
     light(Rest, Workers, "large values",
         "test_values.py test_values_without_storage.py test_values_released.py test_values_celery.py \
          test_values_django.py"),
+    suite(Rest, Workers, "live output", "test_output.py test_output_faults.py"),
     light(Rest, TypeScript, "npm package and quick start", "build/quick-start.js"),
     light(Short, Python, "core of the Python SDK",
         "tests/test_definitions.py tests/test_json.py tests/test_replay.py tests/test_tasks.py \
