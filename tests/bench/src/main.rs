@@ -122,6 +122,8 @@ enum What {
     Workers(Forwarded),
     /// Large values: time by size, the node's memory, Celery on Redis, and the latency of small tasks
     Values(Forwarded),
+    /// Live output of both SDKs: the latency of streams, and the throughput of tasks that are silent or log
+    Output(Forwarded),
     /// Long and waiting workflows of both SDKs, and Python workflows compared with DBOS, which it installs
     Workflows(Forwarded),
     /// Commands beside `xargs -P`, GNU parallel and Debian's task-spooler: rate, processor time, memory of supervisors
@@ -176,6 +178,7 @@ fn run(what: &What) -> Result<()> {
         What::Peers(options) => peers::run(workspace, options),
         What::Workers(forwarded) => workers::run(workspace, "bench", &forwarded.args),
         What::Values(forwarded) => workers::run(workspace, "bench.values", &forwarded.args),
+        What::Output(forwarded) => workers::run_output(workspace, &forwarded.args),
         What::Workflows(forwarded) => workers::run_workflows(workspace, &forwarded.args),
         What::Commands(options) => commands::run(workspace, options),
         What::Keeper(forwarded) => forwarded.launch(workspace, "conformance"),
@@ -200,6 +203,7 @@ mod tests {
             "bench payloads --tasks 100 --rounds 1 --keeper --taskd taskd",
             "bench workers --rounds 1 --only taskd Celery",
             "bench values --parts sizes memory --max-mib 2",
+            "bench output --parts latency --seconds 1",
             "bench workflows --rounds 1 --only DBOS",
             "bench failover --rounds 1",
             "bench recovery --tasks 1000",

@@ -1,5 +1,5 @@
-//! `cargo xtask bench workers`, `values` and `workflows`: installs the peers and starts the benchmarks, which
-//! are in `tests/workers/bench`.
+//! `cargo xtask bench workers`, `values`, `output` and `workflows`: installs the peers and starts the
+//! benchmarks, which are in `tests/workers/bench`.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -40,6 +40,14 @@ pub(crate) fn run_workflows(workspace: &Workspace, args: &[OsString]) -> Result<
         tooling::sdk::build_typescript(workspace)?;
     }
     launch(workspace, command.args(["-m", "bench.workflows"]), args)
+}
+
+/// Replaces this process with the benchmark of live output. Returns only on failure.
+pub(crate) fn run_output(workspace: &Workspace, args: &[OsString]) -> Result<()> {
+    if !wants_help(args) {
+        tooling::sdk::build_typescript(workspace)?;
+    }
+    launch(workspace, Command::new("python3").args(["-m", "bench.output"]), args)
 }
 
 fn wants_help(args: &[OsString]) -> bool {

@@ -28,6 +28,15 @@ COLUMNS = {
     "documents": "Tasks/s",
     "running_peak": "Server's peak memory (MiB)",
     "backlog_peak": "With a backlog (MiB)",
+    "token_p50": "Write to read, p50 (ms)",
+    "token_p99": "p99 (ms)",
+    "token_max": "Maximum (ms)",
+    "node_us": "CPU of the node (µs)",
+    "worker_us": "Worker (µs)",
+    "supervisor_us": "Supervisor (µs)",
+    "handler_us": "Handlers (µs)",
+    "reader_us": "Reader (µs)",
+    "late": "Last token's delay (ms)",
 }
 STYLES = {"p50": ".2f", "p99": ".2f", "ratio": ".1f", "node_ratio": ".1f", "documents": ".1f"}
 RATES = ("one_by_one", "drain", "workflows", "documents")

@@ -6,7 +6,7 @@
 - `stored()` returns the number of stored results.
 
 The `workflows_` and `values_` modules belong to `bench.workflows` and `bench.values`, whose clients describe
-them.
+them. `bench.output` runs copies of the `output_` modules.
 `BENCH_PORT` is the server's port, and `BENCH_VARIANT` selects a configuration.
 """
 
