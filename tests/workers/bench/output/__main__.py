@@ -62,6 +62,9 @@ def parse_arguments() -> argparse.Namespace:
     if not options.taskd:
         parser.error("pass --taskd, or set TASKD_BIN to the path of taskd")
     options.baseline_taskd = (options.baseline_taskd or options.taskd).absolute()
+    for path in (options.taskd, options.baseline_taskd, options.baseline_sdks):
+        if path and not path.exists():
+            parser.error(f"{path} does not exist")
     return options
 
 
