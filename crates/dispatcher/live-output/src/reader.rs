@@ -53,8 +53,8 @@ struct Scope<'a> {
 pub struct Reader {
     id: TaskId,
     cursor: Cursor,
-    /// The cursor of the request.
-    initial: Cursor,
+    /// The cursor of the request. It stays encoded, which needs a fraction of the memory.
+    initial: String,
     events: Vec<StreamEvent>,
     bytes: usize,
 }
@@ -71,7 +71,7 @@ impl Reader {
                 format!("invalid cursor: expected the cursor of an event in the stream of task {id}");
             ApiError::new(ApiErrorKind::Invalid, message)
         })?;
-        Ok(Self { id, initial: cursor.clone(), cursor, events: Vec::new(), bytes: 0 })
+        Ok(Self { id, initial: cursor.encode(id), cursor, events: Vec::new(), bytes: 0 })
     }
 
     /// Returns the ID of the task that is read.
@@ -90,12 +90,10 @@ impl Reader {
 
     /// Returns the page for the reader with this index, or `None` if the reader has not advanced.
     pub fn into_page(self, reader: u32) -> Option<StreamPage> {
-        let cursor = match self.events.last() {
-            Some(last) => Some(self.cursor.encode(self.id)).filter(|cursor| *cursor != last.cursor),
-            None if self.cursor == self.initial => return None,
-            None => Some(self.cursor.encode(self.id)),
-        };
-        Some(StreamPage { reader, events: self.events, cursor, error: None })
+        let known = self.events.last().map_or(&self.initial, |last| &last.cursor);
+        let cursor = Some(self.cursor.encode(self.id)).filter(|cursor| cursor != known);
+        let has_advanced = cursor.is_some() || !self.events.is_empty();
+        has_advanced.then_some(StreamPage { reader, events: self.events, cursor, error: None })
     }
 
     /// Finishes the stream of a task of which only the final state is known.

@@ -13,6 +13,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use crate::Shares;
+
 /// Size from which a request counts in full, in bytes. A parsed request can be many times larger than its text, but the limits on
 /// the tasks in it cap that size, so requests of 1 MiB and of 8 MiB have about the same worst case.
 const CHARGE_BYTES_MAX: u32 = 1 << 20;
@@ -29,6 +31,9 @@ const PARSERS_MAX: usize = 2;
 /// Upper bound on the wait for the budget, and on the wait for a parser thread.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 
+/// Upper bound on the output in large responses that RPC clients have yet to receive, in bytes.
+const UNSENT_BYTES_MAX: usize = 128 << 20;
+
 /// The budget of a node for large requests. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Budget {
@@ -36,6 +41,8 @@ pub struct Budget {
     /// The share of each caller that holds a reservation or waits for one.
     callers: Arc<Mutex<BTreeMap<String, Weak<Semaphore>>>>,
     parsers: Arc<Semaphore>,
+    /// The memory for the large responses with output.
+    pub(crate) unsent: Shares,
 }
 
 /// A part of the [`Budget`], released on drop. Keep it for as long as the data of the request. The default reserves nothing.
@@ -57,6 +64,7 @@ impl Default for Budget {
             total: Arc::new(Semaphore::new(TOTAL_BYTES_MAX)),
             callers: Arc::default(),
             parsers: Arc::new(Semaphore::new(PARSERS_MAX)),
+            unsent: Shares::new(UNSENT_BYTES_MAX),
         }
     }
 }

@@ -18,6 +18,7 @@
 //! | `serve` | Serves the requests of one connection |
 //! | `budget` | [`Budget`]: bounds the memory of large requests across connections |
 //! | `metered` | Serves a connection whose large requests count against that budget |
+//! | `unsent` | Bounds the output in the responses that such a connection has yet to send |
 //! | `upgraded` | The handshake of an HTTP connection that was upgraded to RPC |
 //! | `shares` | [`Shares`]: divides connections or bytes among callers |
 
@@ -35,6 +36,7 @@ mod socket_file;
 #[cfg(test)]
 mod tests;
 mod unix;
+mod unsent;
 mod upgraded;
 
 pub use arrival::{Admission, Applicant, Arrival, Door, Incoming, Unread};
@@ -44,4 +46,5 @@ pub use metered::{serve_metered, serve_wire};
 pub use rewound::first_byte;
 pub use serve::serve;
 pub use shares::{Share, Shares};
+pub use unsent::event_bytes;
 pub use upgraded::accept_upgraded;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use client::net::codec::{decode_frame, encode, read_with};
 use client::net::{Duplex, Wire};
 use futures::stream::{self, BoxStream};
 use futures::{Sink, SinkExt as _, Stream, StreamExt as _};
-use proto::api::{ApiRequest, CallKind, declaration};
+use proto::api::{ApiRequest, ApiResponse, CallKind, declaration};
 use serde::Deserialize;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use tarpc::context::Context;
@@ -21,7 +22,8 @@ use tokio_util::codec::FramedWrite;
 
 use crate::frames::{Frames, checked};
 use crate::rewound::into_stream;
-use crate::{Budget, Incoming, Reservation};
+use crate::unsent::Unsent;
+use crate::{Budget, Incoming, Reservation, Shares};
 
 /// The maximum number of concurrent requests on one connection. Further requests are rejected and can be retried.
 const REQUESTS_MAX: usize = 1_024;
@@ -37,8 +39,7 @@ const VALUES_MAX: usize = 1_000_000;
 /// Closes the connection if a request exceeds a limit, or if the budget does not become available in time.
 pub async fn serve_metered<S>(incoming: Incoming, service: S, budget: Budget, caller: String)
 where
-    S: Serve<Req = ApiRequest> + Clone,
-    S::Resp: serde::Serialize,
+    S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone,
 {
     let Incoming { wire, permit, .. } = incoming;
     serve_wire(wire, service, budget, caller).await;
@@ -48,12 +49,12 @@ where
 /// Like [`serve_metered`], for a connection that no [`Listener`](crate::Listener) counts.
 pub async fn serve_wire<S>(wire: Wire, service: S, budget: Budget, caller: String)
 where
-    S: Serve<Req = ApiRequest> + Clone,
-    S::Resp: serde::Serialize,
+    S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone,
 {
+    let service = Release { service, unsent: budget.unsent.clone(), caller: caller.as_str().into() };
     BaseChannel::with_defaults(Transport::<S::Req>::new(into_stream(wire), budget, caller))
         .max_concurrent_requests(REQUESTS_MAX)
-        .execute(Release(service))
+        .execute(service)
         .for_each_concurrent(None, |request| request)
         .await;
 }
@@ -98,20 +99,26 @@ impl<R: RequestName> RequestName for Metered<R> {
     }
 }
 
-/// A server that releases a request's reservation once the request completes or is canceled.
+/// A server that releases a request's reservation once the request completes or is canceled, and charges
+/// the output in its response.
 #[derive(Clone)]
-struct Release<S>(S);
+struct Release<S> {
+    service: S,
+    unsent: Shares,
+    caller: Arc<str>,
+}
 
-impl<S: Serve<Req = ApiRequest>> Serve for Release<S> {
+impl<S: Serve<Req = ApiRequest, Resp = ApiResponse>> Serve for Release<S> {
     type Req = Metered<S::Req>;
-    type Resp = S::Resp;
+    type Resp = Unsent;
 
-    async fn serve(self, context: Context, metered: Self::Req) -> Result<S::Resp, ServerError> {
+    async fn serve(self, context: Context, metered: Self::Req) -> Result<Unsent, ServerError> {
         let Metered { request, reservation } = metered;
         // Live output has its own limits, so that it cannot delay the large submissions of its caller.
         let is_output = matches!(declaration(&request).leader, Some(CallKind::Output | CallKind::Stream));
         let _held = (!is_output).then_some(reservation);
-        self.0.serve(context, request).await
+        let response = self.service.serve(context, request).await?;
+        Ok(Unsent::charge(response, &self.unsent, &self.caller))
     }
 }
 

@@ -13,6 +13,9 @@ const CALLS_BYTES_MAX: usize = 128 << 20;
 /// The approximate size of a piece without its text, or of a reader without its cursor, in bytes.
 const ITEM_BYTES: usize = 64;
 
+/// The memory that a waiting read needs for each byte of a cursor, which the leader decodes, in bytes.
+const CURSOR_EXPANSION: usize = 16;
+
 /// The limits on the calls for live output, over both HTTP and RPC.
 #[derive(Debug)]
 pub(crate) struct OutputLimits {
@@ -43,7 +46,7 @@ impl ApiServer {
             ApiRequest::ReadStreams { request, .. } => {
                 let cursors =
                     request.readers.iter().map(|reader| reader.after.as_ref().map_or(0, String::len));
-                (reads, cursors.map(|bytes| ITEM_BYTES + bytes).sum())
+                (reads, cursors.map(|bytes| ITEM_BYTES + CURSOR_EXPANSION * bytes).sum())
             }
             _ => (reads, 0),
         };

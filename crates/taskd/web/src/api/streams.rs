@@ -26,9 +26,6 @@ use crate::server::Site;
 /// Clients abandon a read whenever they add a reader, but one that has only half-closed gets a response.
 const CLOSED_WAIT: Duration = Duration::from_millis(500);
 
-/// The approximate size of an event's JSON without its text and its cursor, in bytes.
-const EVENT_BYTES: usize = 128;
-
 routes! {
     post "/v1/workers/{session}/output" => output, output(WriteOutput);
     post "/v1/streams/read" => read, output(ReadStreams);
@@ -105,8 +102,7 @@ impl AsRef<[u8]> for Charged {
 /// Encodes a response. A large one is discarded if too many others are waiting for slow clients, which loses
 /// nothing because the client repeats the request with the same cursors.
 async fn respond(site: &Site, caller: &Caller, response: StreamResponse) -> ApiResult<Response> {
-    let events = response.pages.iter().flat_map(|page| &page.events);
-    let bytes = events.map(|event| EVENT_BYTES + event.cursor.len() + event.text.len()).sum();
+    let bytes = listener::event_bytes(&response);
     let charge = |bytes| {
         let full = "too many events are waiting for slow readers: retry later, or use another node";
         let take = || site.unsent_events.take(&caller.0.who, bytes).ok_or_else(|| Problem::full(full));
