@@ -183,11 +183,15 @@ impl Buffers {
             && let Some(mut buffer) = self.budget.victim().and_then(|id| self.take(id))
         {
             if buffer.is_tracked && buffer.capacity() > 0 {
+                let unoffered = buffer.unoffered_bytes();
                 let Buffer { log, stream, .. } = &mut *buffer;
                 let tail = if log.capacity() >= stream.capacity() { log } else { stream };
                 let before = tail.len();
                 tail.shrink();
                 self.dropped_bytes = self.dropped_bytes.saturating_add((before - tail.len()) as u64);
+                if buffer.unoffered_bytes() < unoffered {
+                    self.count_in_gap(&mut buffer);
+                }
                 self.put(buffer);
             } else {
                 self.discard(*buffer);
@@ -197,7 +201,7 @@ impl Buffers {
 
     /// Accounts for a buffer that was taken and is not put back.
     fn discard(&mut self, mut buffer: Buffer) {
-        let unoffered = buffer.log.end().saturating_sub(buffer.upload.offered.max(buffer.log.start()));
+        let unoffered = buffer.unoffered_bytes();
         if self.archives && (unoffered > 0 || buffer.incomplete_end().is_some()) {
             self.dropped_bytes = self.dropped_bytes.saturating_add(unoffered);
             self.count_in_gap(&mut buffer);
@@ -232,12 +236,9 @@ impl Buffers {
         Some(buffer)
     }
 
-    fn put(&mut self, mut buffer: Box<Buffer>) {
+    fn put(&mut self, buffer: Box<Buffer>) {
         let id = buffer.admission.attempt;
         if self.archives {
-            if buffer.log.start() > buffer.upload.offered {
-                self.count_in_gap(&mut buffer);
-            }
             if buffer.needs_upload() {
                 self.unarchived.insert(buffer.sequence, id);
                 self.unarchived_bytes += buffer.unarchived_bytes();

@@ -33,6 +33,12 @@ impl Timing {
         Self { at: now.at, wall_ms: now.wall_ms, term_began }
     }
 
+    /// Returns true if a time in Unix milliseconds lies before the start of the term.
+    pub(crate) fn precedes_term(self, at_ms: u64) -> bool {
+        let age = Duration::from_millis(self.wall_ms.saturating_sub(at_ms));
+        age > self.at.since(self.term_began)
+    }
+
     /// Returns the time until which the output of an attempt that ended at `ended_ms` can still arrive.
     fn due(self, ended_ms: u64) -> Instant {
         let age = Duration::from_millis(self.wall_ms.saturating_sub(ended_ms));
@@ -84,6 +90,8 @@ pub struct Admission {
     pub(crate) assigned_ms: u64,
     /// Whether the task belongs to neither a schedule nor a run.
     pub(crate) is_standalone: bool,
+    /// Whether the attempt began under an earlier leader, which may have archived any part of its log.
+    pub(crate) is_inherited: bool,
     /// The runs whose streams include this attempt's.
     pub(crate) ancestors: Box<[TaskId]>,
     pub(crate) end: Option<End>,

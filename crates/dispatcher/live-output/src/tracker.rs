@@ -134,7 +134,8 @@ impl Tracker {
     ) -> Option<Admission> {
         let task = db.peek(id.task).filter(|task| task.runs_handler() && !task.never_started(id.number))?;
         let attempt = task.attempt(id.number)?;
-        let end = End::of(attempt, Timing::new(now, self.term_began));
+        let timing = Timing::new(now, self.term_began);
+        let end = End::of(attempt, timing);
         let accepts = match end {
             Some(end) => end.sizes.is_some_and(|sizes| sizes.log_bytes > 0 || sizes.stream_bytes > 0),
             // Output for a start that was not sent is that of an earlier task with this ID.
@@ -154,6 +155,7 @@ impl Tracker {
             submitted_ms: task.submitted_ms,
             assigned_ms: attempt.assigned_ms,
             is_standalone: task.spec.origin.is_none() && task.step_of().is_none(),
+            is_inherited: timing.precedes_term(attempt.assigned_ms),
             ancestors: db.ancestors(&task).map(Task::id).collect(),
             end,
         })

@@ -100,10 +100,11 @@ impl Buffers {
         self.gap.take()
     }
 
-    /// Counts an attempt in the archive's gap, once.
+    /// Counts an attempt in the archive's gap, once. An inherited one is not counted, because the archive may
+    /// have what this leader lacks.
     pub(super) fn count_in_gap(&mut self, buffer: &mut Buffer) {
-        if self.archives && !buffer.upload.is_in_gap {
-            buffer.upload.is_in_gap = true;
+        let is_new = !std::mem::replace(&mut buffer.upload.is_in_gap, true);
+        if self.archives && is_new && !buffer.admission.is_inherited {
             let at_ms = buffer.admission.end.map_or(buffer.admission.assigned_ms, |end| end.at_ms);
             self.gap = Some(proto::archive::merge_gaps(proto::archive::gap(0, 1, at_ms..=at_ms), self.gap));
         }

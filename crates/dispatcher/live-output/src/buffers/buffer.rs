@@ -31,7 +31,7 @@ pub(super) struct Upload {
     pub(super) offered: u64,
     pub(super) is_last_offered: bool,
     pub(super) is_last_archived: bool,
-    /// Whether the attempt was counted in a gap of the archive.
+    /// Whether the attempt was considered for a gap of the archive.
     pub(super) is_in_gap: bool,
 }
 
@@ -126,6 +126,11 @@ impl Buffer {
     /// Returns the number of retained bytes of the log that the archive has not confirmed.
     pub(super) fn unarchived_bytes(&self) -> u64 {
         self.log.end().saturating_sub(self.upload.archived.max(self.log.start()))
+    }
+
+    /// Returns the number of retained bytes of the log that the uploader has not received.
+    pub(super) fn unoffered_bytes(&self) -> u64 {
+        self.log.end().saturating_sub(self.upload.offered.max(self.log.start()))
     }
 
     /// Returns true if an archive would lack bytes of the log, or its last piece.

@@ -158,8 +158,40 @@ fn each_incomplete_log_counts_once_in_the_gap() {
     }
     world.log(unsent, 0, "a");
     world.end(unsent, SUCCESS, 2, 0);
-    assert_eq!(gap(&mut world), 1);
+    assert_eq!(gap(&mut world), 0);
     world.pass(65_000);
     assert_eq!([(); 2].map(|()| gap(&mut world)), [1, 0]);
     assert_eq!(world.hub.usage().dropped_bytes, 4_000 + 9);
+}
+
+#[test]
+fn a_log_that_exceeds_its_tail_is_no_gap() {
+    let mut world = World::with(BYTES_MAX, true);
+    let attempt = world.run("chat");
+    let text = "x".repeat(CHANNEL_BYTES_MAX / 4);
+    let size = 6 * text.len() as u64;
+    for offset in (0..size).step_by(text.len()) {
+        world.log(attempt, offset, &text);
+    }
+    world.end(attempt, SUCCESS, size, 0);
+    world.pass(65_000);
+    assert_eq!(gap(&mut world), 0);
+}
+
+#[test]
+fn logs_that_an_earlier_leader_may_have_archived_are_no_gap() {
+    let mut world = World::with(8_000, true);
+    let [trimmed, unsent, evicted] = [(); 3].map(|()| world.run("chat"));
+    world.end(unsent, SUCCESS, 2, 0);
+    world.fail_over();
+    world.send(&Piece { oldest: true, ..piece(trimmed, Channel::Log, 5, "x") });
+    assert_eq!(world.log(unsent, 2, ""), Some(0));
+    world.pass(75_000);
+    assert_eq!(gap(&mut world), 0);
+    let text = "x".repeat(10_000);
+    world.log(evicted, 0, &text);
+    assert_eq!(gap(&mut world), 0);
+    let own = world.run("chat");
+    world.log(own, 0, &text);
+    assert_eq!(gap(&mut world), 1);
 }
