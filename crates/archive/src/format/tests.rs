@@ -45,6 +45,7 @@ fn elaborate() -> FinishedTask {
     let other = format!("{:032x}", 9);
     let mut task = serde_json::to_value(finished(1, TaskState::Failed, NOW_MS).task).unwrap();
     task["attempts"][0]["usage"] = json!({"cpu_ms": 5, "peak_memory_bytes": 4096, "output_bytes": 2});
+    task["attempts"][0]["output"] = json!({"log_bytes": 3, "stream_bytes": 4});
     let changes = json!({
         "spec": {
             "kind": "job", "payload": [0xff, 0], "name": "n\"\n", "priority": -3, "labels": {"zone": "a"},

@@ -144,7 +144,14 @@ fn the_fullest_record_fits_into_a_segment_and_lists_of_them_into_a_frame() {
 #[test]
 fn a_record_is_read_as_it_was_written() {
     let plain = Task { spec: TaskSpec::new("noop", vec![]), attempts: vec![], ..stuffed(1) };
-    for task in [stuffed(1), plain] {
+    // Without leftovers and usage, attempts are stored as lists, which are longer if they have sizes.
+    let mut listed = stuffed(1);
+    for (attempt, index) in listed.attempts.iter_mut().zip(0..) {
+        attempt.leftovers = None;
+        attempt.usage = None;
+        attempt.output = proto::output::sizes(index, 2 * index).map(Box::new);
+    }
+    for task in [stuffed(1), plain, listed] {
         let record = record::encode(&task);
         match record::decode(1, &record).expect("readable") {
             record::Record::Task(read) => assert_eq!(*read, task),
