@@ -70,6 +70,8 @@ pub enum Hint {
 
     /// Show the progress and the attempts of a running task.
     Show(TaskId),
+    /// Follow the log of a running handler.
+    FollowLog(TaskId),
     /// Explain the task that this one waits for.
     Explain(TaskId),
     /// Show the steps of a run.
@@ -195,6 +197,7 @@ impl fmt::Display for Hint {
             ),
 
             Self::Show(task) => write!(f, "taskd task show {task}"),
+            Self::FollowLog(task) => write!(f, "taskd task logs -f {task}"),
             Self::Explain(task) => write!(f, "taskd task why {task}"),
             Self::JobStatus(run) => write!(f, "taskd job status {run}"),
             Self::ClusterStatus => f.write_str("taskd cluster status"),

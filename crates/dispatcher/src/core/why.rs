@@ -68,7 +68,7 @@ impl Core {
             hint = self.retry_hint(task, dependents > 0);
         }
         if hint.is_none() && task.state() == TaskState::Running && task.run.is_none() {
-            hint = Some(Hint::Show(task.id()));
+            hint = Some(if task.runs_handler() { Hint::FollowLog(task.id()) } else { Hint::Show(task.id()) });
         }
         let advice = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);

@@ -33,6 +33,7 @@ fn samples() -> Vec<Hint> {
         Hint::ResumeKind(kind()),
         Hint::Undrain(node()),
         Hint::Show(task),
+        Hint::FollowLog(task),
         Hint::Explain(task),
         Hint::JobStatus(task),
         Hint::ClusterStatus,

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use live_output::Tracker;
 use proto::api::{ApiError, ListFilter};
 use proto::gate::Signal;
 use proto::job::{Resume, RunQuery};
@@ -79,6 +80,7 @@ pub(super) fn execute(core: &mut Core, now: Now, command: &str) -> Result<String
 
         ["task", "why", id] => core.why(now, core.db().find(id)?, false).reason,
         ["task", "show", id] => dump(core.db().find(id)?.view(true)),
+        ["task", "logs", "-f", id] => dump(core.locate(now, &Tracker::new(now.at), id, 0)?),
         ["task", "list", "--kind", kind, "--state", "retrying", ref flags @ ..] => {
             dump(core.db().list(&ListFilter {
                 kind: Some(kind.to_owned()),

@@ -10,14 +10,18 @@ use proto::task::{AttemptEnd, Limit, LostPolicy, Rate, Retries, TaskState};
 use runs::testing::on_all_nodes;
 
 use super::application::SUBJECT;
-use super::world::{BLOCKER, LONG_MS, World};
+use super::world::{BLOCKER, Executor, LONG_MS, World};
 
 /// An attempt that will finish needs no action, even on a drained node.
 pub(super) fn healthy_attempt(world: &mut World) {
     let subject = world.start_and_hold();
-    world.read(Hint::Show(subject), "Running");
+    let (hint, detail) = match world.executor {
+        Executor::Node => (Hint::Show(subject), "Running"),
+        Executor::Worker => (Hint::FollowLog(subject), "Buffer"),
+    };
+    world.read(hint.clone(), detail);
     let node = world.drain("n0", None);
-    assert_eq!(world.hint(subject), Some(Hint::Show(subject).to_string()));
+    assert_eq!(world.hint(subject), Some(hint.to_string()));
     world.operate(OperateOrder::Undrain { node });
     world.release(SUBJECT);
 }
