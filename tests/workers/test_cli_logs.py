@@ -143,6 +143,25 @@ def test_a_log_replaces_the_stored_records_and_the_traceback(site):
     assert site.run("task", "logs", attempt.task) == expected
 
 
+@pytest.mark.parametrize("is_logged", [True, False])
+def test_the_traceback_of_a_timeout_is_printed_once(site, is_logged):
+    attempt = Attempt(site.node, site.submit())
+    attempt.write(f"{ERROR['traceback']}\n" if is_logged else "connecting\n")
+    attempt.end("timed_out", error=ERROR)
+    assert "".join(site.run("task", "logs", attempt.task)).count(ERROR["traceback"]) == 1
+
+
+def test_an_attempt_is_not_given_the_result_of_another(site):
+    kind = site.submit(retries=1, retry_backoff="10ms")
+    Attempt(site.node, kind).end("failed", error=ERROR)
+    second = Attempt(site.node, kind)
+    second.end("succeeded", result="7")
+    assert site.run("task", "logs", second.task, "--attempt", "1")[0] == ""
+    child = site.start("task", "logs", second.task, "--attempt", "3")
+    stdout, stderr = child.communicate(timeout=DEADLINE_S)
+    assert (stdout, "has no attempt 3" in stderr, child.returncode != 0) == ("", True, True)
+
+
 @pytest.mark.parametrize("release", ["current", 6])
 def test_a_task_without_a_log_prints_its_result_or_error(site, stack, taskd, tmp_path, release):
     if release != "current":
@@ -203,6 +222,15 @@ def test_the_steps_of_a_job_are_labeled(site, tmp_path):
     attempt.end("succeeded", result="2")
     assert finish(child)[0] == "render: page 1\nrender: page 2\nrender: 2\n"
     assert site.run("job", "logs", "report", "render", "--tail", "1")[0] == "page 2\n2\n"
+
+
+def test_the_steps_before_restarts_are_included(site, stack, tmp_path):
+    run = site.node.post("/v1/tasks", {"kind": "logs.turns", "worker": True, "workflow": True})["id"]
+    child = site.start("task", "logs", run, "--follow")
+    Project(stack, tmp_path).worker("python", "logs", site.node.url, module="logs")
+    expected = [f"say: turn {turn}" for turn in range(4)]
+    assert sorted(line for line in finish(child)[0].splitlines() if "turn" in line) == expected
+    assert [line for line in site.run("task", "logs", run)[0].splitlines() if "turn" in line] == expected
 
 
 def test_output_cannot_control_a_terminal(site):

@@ -1,4 +1,4 @@
-"""The task of `test_cli_logs.py`."""
+"""The tasks of `test_cli_logs.py`."""
 
 import time
 from pathlib import Path
@@ -17,3 +17,16 @@ def count(gate: str) -> int:
         number += 1
         time.sleep(0.02)
     return number
+
+
+@app.task
+def say(turn: int) -> None:
+    print(f"turn {turn}")
+
+
+@app.workflow
+def turns(flow, turn: int = 0) -> None:
+    """Restarts after each of its first steps, which all have one name."""
+    flow.run("say", say.step(turn))
+    if turn < 3:
+        flow.restart(turn + 1)

@@ -75,7 +75,7 @@ const colored = (text) => new Decoder().decode(text).map(({ text, style }) => (s
 /** @typedef {{ isRunning: boolean, isLost: boolean, isSilent: boolean, size: number,
  *   offset: number | null }} LogState */
 
-const LOG_REQUIREMENTS = "Handlers send their logs only with edition 0.7 or later, and with log capture.";
+const LOG_REQUIREMENTS = "Logs require edition 0.7 and log capture, and a handler that logs or prints.";
 
 /** @type {(text: string) => Html} */
 const note = (text) => html`<p class="log-note dim">${text}</p>`;

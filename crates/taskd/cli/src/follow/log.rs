@@ -14,12 +14,16 @@ use proto::task::{Attempt, AttemptEnd, TaskView};
 use tokio::time::Instant;
 
 use super::{CHUNK_BYTES, From, POLLING, Printer, has_ended};
+use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::{output, worker};
 
 /// The longest wait for the rest of an ended attempt's log. Workers report an end without waiting for the
 /// log, and send the log again after a leader change.
 const REST_WITHIN: Duration = Duration::from_secs(12);
+
+/// The number of bytes at the end of a log that are searched for the stored traceback.
+const RECENT_BYTES: usize = 64 * 1024;
 
 /// The result of reading an attempt's log as far as it is available.
 #[derive(Debug)]
@@ -38,6 +42,8 @@ pub(crate) struct Log {
     /// The number of the attempt that is being read, or 0 before the first one.
     attempt: u32,
     offset: u64,
+    /// The last [`RECENT_BYTES`] of this attempt's log.
+    recent: Vec<u8>,
     /// The start of the wait for the rest of an ended attempt.
     idle_since: Option<Instant>,
     is_finished: bool,
@@ -125,12 +131,21 @@ impl Log {
         if is_run(&task.spec) {
             let id = output::short(task.id);
             printer.note(&format!("for the logs of this child workflow's steps, run taskd task logs {id}"));
+        } else if self.attempt > task.attempt_count {
+            let message = format!("task {} has no attempt {}", task.id, self.attempt);
+            if label.is_empty() {
+                return Err(Failure::new(Exit::NotFound, message));
+            }
+            // The steps of a run differ in their numbers of attempts.
+            printer.note(&message);
+            return Ok(());
         } else if !self.has_text && !self.is_explained && label.is_empty() {
             printer.note(&self.absence(&task));
         }
         let is_latest = self.attempt == task.attempt_count;
         let lacks_end = is_latest && task.state.is_failure() && !self.is_complete && self.size(&task) > 0;
-        if !self.has_text || lacks_end {
+        let is_superseded = (1..task.attempt_count).contains(&self.attempt) && !is_run(&task.spec);
+        if (!self.has_text && !is_superseded) || lacks_end {
             for line in task.error.iter().flat_map(|error| &error.log).flat_map(|log| log.lines()) {
                 output::raw(format!("{label}{}\n", output::clean(line)).as_bytes())?;
             }
@@ -142,7 +157,7 @@ impl Log {
     }
 
     /// Prints the result or the error of a task that `show` has returned. A complete log already ends with
-    /// the traceback of an exception, but not with that of a timeout.
+    /// the traceback of an exception, and may contain that of a timeout.
     pub(crate) async fn print_outcome(
         &self,
         client: &Client,
@@ -151,8 +166,10 @@ impl Log {
     ) -> Result<(), Failure> {
         let has_raised =
             matches!(task.last_end(), Some(AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. }));
+        let traceback = task.error.as_ref().and_then(|error| error.traceback.as_deref());
+        let is_logged = traceback.is_some_and(|it| String::from_utf8_lossy(&self.recent).contains(it.trim()));
         match &task.error {
-            Some(error) if self.is_complete && has_raised => {
+            Some(error) if self.is_complete && (has_raised || is_logged) => {
                 output::eprint_line(&format!("{label}{}", worker::summary(error)));
                 Ok(())
             }
@@ -219,6 +236,8 @@ impl Log {
             self.offset = self.offset.max(chunk.offset + chunk.bytes.len() as u64);
             self.is_finished = chunk.complete;
             if !chunk.bytes.is_empty() {
+                self.recent.extend_from_slice(&chunk.bytes);
+                self.recent.drain(..self.recent.len().saturating_sub(RECENT_BYTES));
                 self.has_text = true;
                 self.idle_since = None;
             }
@@ -233,13 +252,13 @@ impl Log {
 
     /// Explains why no log was printed.
     fn absence(&self, task: &TaskView) -> String {
-        const REQUIREMENTS: &str = "handlers send logs only with edition 0.7 or later, and with log capture";
+        const CAUSES: &str = "the handler has logged nothing, or its worker sends no logs (that requires \
+                              edition 0.7 and log capture)";
         match self.attempt {
             0 => format!("no log; the task has not started ({})", task.state),
-            number if number > task.attempt_count => format!("no log; attempt {number} has not started"),
             number if self.record(task).is_none() => format!("attempt {number} is no longer retained"),
-            number if self.has_ended(task) => format!("attempt {number} sent no log; {REQUIREMENTS}"),
-            number => format!("attempt {number} has sent no log yet; {REQUIREMENTS}"),
+            number if self.has_ended(task) => format!("attempt {number} has no log: {CAUSES}"),
+            number => format!("attempt {number} has no log yet: {CAUSES}"),
         }
     }
 

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use client::{CallError, Client, JobCalls as _};
 use futures::TryStreamExt as _;
+use proto::api::ListFilter;
 use proto::job::{RunQuery, RunView, StepTask};
+use proto::task::TaskState;
+use proto::workflow::is_decision;
 use proto::{NodeId, TaskId};
 
 use super::{created, fans_out, is_finished, label, pause, tasks};
@@ -12,6 +15,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::follow::{self, Followed, From, Log, Printer};
 use crate::outage::retrying;
+use crate::output;
 use crate::prefix::Prefix;
 
 /// The maximum number of tasks whose output is streamed concurrently. The output of further tasks follows when these finish.
@@ -28,6 +32,10 @@ pub(crate) struct Selection<'a> {
 }
 
 impl Selection<'_> {
+    const fn is_whole_run(&self) -> bool {
+        self.step.is_none() && self.item.is_none() && self.node.is_none()
+    }
+
     fn matches(&self, task: &StepTask) -> bool {
         self.item.is_none_or(|index| index == task.index)
             && self.node.is_none_or(|node| task.node.as_ref() == Some(node))
@@ -52,6 +60,8 @@ pub(crate) async fn print(
         follow,
         previous: None,
         counts: BTreeMap::new(),
+        restarts: 0,
+        newest_listed: None,
         seen: BTreeSet::new(),
         queue: VecDeque::new(),
         is_complete: false,
@@ -97,6 +107,11 @@ async fn print_task(
         let log = Log::print_stored(client, &task, from.only(), printer).await?;
         return log.conclude(client, &task, printer).await;
     }
+    // Sleeps and received signals or messages have no attempts.
+    let is_gate = task.spec.rules().step.as_ref().is_some_and(|of| of.gate.is_some());
+    if is_gate && task.state == TaskState::Succeeded {
+        return Ok(());
+    }
     if task.attempt_count == 0 {
         let reason = task.note.as_ref().map(|note| format!(": {note}")).unwrap_or_default();
         printer.note(&format!("no output; the task did not start ({}{reason})", task.state));
@@ -116,6 +131,10 @@ struct Source<'a> {
     previous: Option<RunView>,
     /// The counts of each step when its tasks were last listed. They are listed again only after a change.
     counts: BTreeMap<String, (u32, u32, u32)>,
+    /// The number of times that the workflow had restarted when it was last read.
+    restarts: u32,
+    /// The newest task that [`queue_restarted`](Self::queue_restarted) has found.
+    newest_listed: Option<TaskId>,
     seen: BTreeSet<TaskId>,
     queue: VecDeque<(TaskId, Prefix)>,
     is_complete: bool,
@@ -133,9 +152,18 @@ impl Source<'_> {
     }
 
     async fn read(&mut self) -> Result<(), CallError> {
-        let (client, id, selection) = (self.client, self.id.as_str(), self.selection);
+        let (client, id, selection) = (self.client, &self.id.clone(), self.selection);
         let mut run = retrying(|| client.run(id, RunQuery::default())).await?;
         run.steps.retain(|step| selection.step.is_none_or(|name| name == step.step.name));
+        let restarts = run.workflow.as_ref().map_or(0, |workflow| workflow.restarts);
+        if restarts != self.restarts && selection.is_whole_run() {
+            if self.previous.is_none() {
+                output::eprint_line("taskd: the workflow has restarted; its purged steps are omitted");
+            }
+            self.restarts = restarts;
+            self.counts.clear();
+            self.queue_restarted(&run).await?;
+        }
         let mut is_single = false;
         for step in run.steps.iter().filter(|step| created(step) > 0) {
             let counts = (step.running, step.succeeded, step.failed);
@@ -158,6 +186,34 @@ impl Source<'_> {
             || run.task.state.is_final()
             || (selection.step.is_some() && run.steps.iter().all(is_finished));
         self.previous = Some(run);
+        Ok(())
+    }
+
+    /// Queues the retained steps that a workflow has created since the last call, oldest first. Its view lacks
+    /// those before the latest restart.
+    async fn queue_restarted(&mut self, run: &RunView) -> Result<(), CallError> {
+        let mut filter = ListFilter { run: Some(run.task.id), ..ListFilter::default() };
+        let known = self.newest_listed;
+        let mut steps = Vec::new();
+        loop {
+            let page = retrying(|| self.client.list(filter.clone())).await?;
+            let is_last = page.next.is_none() || page.tasks.iter().any(|task| Some(task.id) == known);
+            // Older tasks belong to a purged run that had the same ID.
+            let tasks = page.tasks.into_iter().filter(|task| task.submitted_ms >= run.task.submitted_ms);
+            for task in tasks.filter(|task| !is_decision(&task.spec)) {
+                steps.extend(task.spec.rules().step.as_ref().map(|of| (task.id, Prefix::new(&of.step))));
+            }
+            if is_last {
+                break;
+            }
+            filter.after = page.next;
+        }
+        self.newest_listed = steps.first().map(|(id, _)| *id).or(known);
+        for (id, prefix) in steps.into_iter().rev() {
+            if self.seen.insert(id) {
+                self.queue.push_back((id, prefix));
+            }
+        }
         Ok(())
     }
 }
