@@ -120,7 +120,8 @@ impl History {
             ),
             Ok(None) if is_on_worker && attempt.end.is_some() => format!(
                 "the log of attempt {} of task {} is missing or incomplete: it has not reached the archive \
-                 (see taskd archive status), or it was deleted (see archive.retention_*)",
+                 (see taskd archive status), its leader failed before the upload (see \
+                 archive.flush_interval), or it was deleted (see archive.retention_*)",
                 attempt.number, task.id
             ),
             Ok(None) if task.archived => format!(
