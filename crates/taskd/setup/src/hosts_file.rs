@@ -1,8 +1,8 @@
 //! Keeps DNS out of ZooKeeper's elections.
 //!
-//! A server resolves its peers' names while it holds the lock of the election, so a dead name server delays the
-//! quorum by several timeouts. Java therefore reads the addresses from a file, which a script keeps current. The
-//! script is independent of the packages, so it also works after either of them is rolled back.
+//! A server resolves its peers' names while it holds the lock of the election, so a dead name server delays
+//! the quorum by several timeouts. Java therefore reads the addresses from a file, which a script keeps
+//! current. The script is independent of the packages, so it also works after either of them is rolled back.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -21,12 +21,20 @@ const OPTION: &str = "-Djdk.net.hosts.file=";
 /// The name of the script, in the server's configuration directory.
 pub(crate) const SCRIPT: &str = "refresh-hosts";
 
+/// The name of the operator's file with further names to resolve, in the same directory.
+pub(crate) const NAMES: &str = "names";
+
 /// The timeout for one run of the script. It covers seven names while three name servers are dead.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(240);
 
+/// Returns true unless `host` is an IP address.
+pub(crate) fn is_name(host: &str) -> bool {
+    host.parse::<IpAddr>().is_err()
+}
+
 /// Returns `environment` with the option for the file in `conf`, if any of the members is listed by name.
 pub(crate) fn with_option(environment: &str, members: &Members, conf: &Path) -> String {
-    let has_names = !members.are_here() && members.hosts().iter().any(|host| host.parse::<IpAddr>().is_err());
+    let has_names = !members.are_here() && members.hosts().iter().any(|host| is_name(host));
     let option = format!("{OPTION}{}/hosts", conf.display());
     // The start scripts split the options at white space.
     if !has_names || java_options(environment).contains(OPTION) || option.contains(char::is_whitespace) {
@@ -73,7 +81,7 @@ pub(crate) fn unit(server: &str, conf: &Path) -> Result<Planned, Error> {
          ExecStart=/bin/sh {conf}/{SCRIPT}\n\
          Restart=always\n\
          RestartSec=10s\n\
-         CapabilityBoundingSet=\n\
+         CapabilityBoundingSet=CAP_DAC_READ_SEARCH\n\
          NoNewPrivileges=yes\n\
          ProtectSystem=strict\n\
          ReadWritePaths={conf}\n\
@@ -84,7 +92,7 @@ pub(crate) fn unit(server: &str, conf: &Path) -> Result<Planned, Error> {
     Planned::new(Path::new("/etc/systemd/system").join(unit_name(server)), text)
 }
 
-/// Runs the script in `conf` once.
+/// Runs the script in `conf` once. Fails if a server has no address.
 pub(crate) async fn refresh(conf: &Path) -> Result<(), Error> {
     let mut command = Command::new("/bin/sh");
     process::run(command.arg(conf.join(SCRIPT)).arg("--once").stdin(Stdio::null()), REFRESH_TIMEOUT).await
@@ -113,19 +121,33 @@ mod tests {
     }
 
     #[test]
-    fn an_address_changes_with_its_name_and_survives_a_failed_lookup() {
+    fn the_script_follows_a_name_and_never_loses_its_address() {
+        const SERVERS: Option<&str> = Some("server.1=a.test:2888:3888\nserver.2=[fd00::2]:2888:3888\n");
         let directory = tempfile::tempdir().unwrap();
         let conf = directory.path();
         script(conf).unwrap().write().unwrap();
-        fs::write(conf.join("zoo.cfg"), "server.1=a.test:2888:3888\nserver.2=[fd00::2]:2888:3888\n").unwrap();
-        let first_line = |resolver: &str| {
+        for (zoo_cfg, names, resolver, succeeds, expected) in [
+            (SERVERS, "", "false", false, ""),
+            (SERVERS, "", "echo 10.0.0.1 STREAM; echo 10.0.0.1 DGRAM", true, "10.0.0.1 a.test"),
+            (SERVERS, "", "false", true, "10.0.0.1 a.test"),
+            (None, "", "false", false, "10.0.0.1 a.test"),
+            (Some(""), "", "false", true, "10.0.0.1 a.test"),
+            (SERVERS, "b.test\n", "false", true, "10.0.0.1 a.test"),
+            (SERVERS, "a.test\n\nb.test", "echo 10.0.0.9 STREAM", true, "10.0.0.9 a.test,10.0.0.9 b.test"),
+        ] {
+            match zoo_cfg {
+                Some(text) => fs::write(conf.join("zoo.cfg"), text).unwrap(),
+                None => fs::remove_file(conf.join("zoo.cfg")).unwrap(),
+            }
+            fs::write(conf.join(NAMES), names).unwrap();
             let mut shell = std::process::Command::new("sh");
             shell.arg("-c").arg(format!("getent() {{ {resolver}; }}; . \"$0\""));
-            assert!(shell.arg(conf.join(SCRIPT)).arg("--once").status().unwrap().success());
-            fs::read_to_string(conf.join("hosts")).unwrap().lines().next().unwrap().to_owned()
-        };
-        assert_eq!(first_line("echo 10.0.0.1 STREAM; echo 10.0.0.1 DGRAM"), "10.0.0.1 a.test");
-        assert_eq!(first_line("false"), "10.0.0.1 a.test");
-        assert_eq!(first_line("echo 10.0.0.9 STREAM"), "10.0.0.9 a.test");
+            let output = shell.arg(conf.join(SCRIPT)).arg("--once").output().unwrap();
+            let hosts = fs::read_to_string(conf.join("hosts")).unwrap_or_default();
+            let is_generated = |line: &&str| line.ends_with(" a.test") || line.ends_with(" b.test");
+            let entries = Vec::from_iter(hosts.lines().filter(is_generated)).join(",");
+            let row = format!("{zoo_cfg:?} {names:?} {resolver}");
+            assert_eq!((output.status.success(), entries.as_str()), (succeeds, expected), "{row}");
+        }
     }
 }

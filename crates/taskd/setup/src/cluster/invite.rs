@@ -14,7 +14,7 @@ use super::phase::Command;
 use super::plan::{Plan, Progress, Stage};
 use super::servers::{Machine, Servers};
 use super::survey::{self, Survey};
-use super::{Outcome, admission, bundle, settings};
+use super::{Outcome, admission, bundle, server, settings};
 use crate::Error;
 use crate::node_file::BUNDLE;
 
@@ -125,7 +125,9 @@ impl Observation for Observed {
             }
         }
         step.then(settings::archive_instruction(&facts.config).map(Action::Remind));
-        if let Some(survey) = self.survey.as_ref().filter(|_| own.is_none()) {
+        if let Some((survey, own)) = self.survey.as_ref().zip(own) {
+            step.then(server::name_instruction(survey, own).map(Action::Remind));
+        } else if let Some(survey) = &self.survey {
             let machines = survey.servers.machines().iter().enumerate();
             step.then(machines.filter(|(index, _)| !survey.is_serving(*index)).map(|(index, other)| {
                 Action::Remind(format!(

@@ -153,6 +153,7 @@ impl Observation for Observed {
             plan.step(Stage::ServerStart, "Starting ZooKeeper, and waiting for its quorum")
                 .require(may_vote, CHECK_TIMEOUT)
                 .then(paths::unchecked(&self.paths).map(Action::Note))
+                .then(self.survey.as_ref().and_then(|it| server::name_instruction(it, own)).map(Action::Note))
                 .then(votes.then_some(Action::GrantVote))
                 .then([
                     Action::Start { unit: server::NAME, restart },
@@ -195,7 +196,8 @@ impl Observed {
             let data = current.node.data_dir.display();
             return Err(Error::Failed(format!(
                 "this machine has a single-node cluster, whose tasks would not be migrated. To give them up, \
-                 run `sudo systemctl disable --now {} && sudo mv -T {data} {data}.old`, and repeat this command",
+                 run `sudo systemctl disable --now {} && sudo mv -T {data} {data}.old`, and repeat this \
+                 command",
                 node::NAME
             )));
         }
@@ -231,7 +233,7 @@ impl Observed {
         if self.facts.config.coordination.embedded {
             settings.set_identity(&file.machine)?;
             settings.set_shared(&file.settings)?;
-            if file.https_port.is_some() {
+            if file.https_port.is_some() && !settings.has_own_http_certificate() {
                 settings.enable_https(file.https_port)?;
             }
         }

@@ -17,6 +17,7 @@ use super::facts::Facts;
 use super::host::{self, COMMAND_TIMEOUT, Host, START_OVER, Service};
 use super::servers::Servers;
 use super::settings::Settings;
+use super::survey::Survey;
 use crate::files::{self, Owner, Planned, cannot};
 use crate::node_file::{self, BUNDLE};
 use crate::{Error, hosts_file, process};
@@ -149,9 +150,9 @@ pub(super) fn check(facts: &Facts, index: usize, prerequisites: &Result<(), Erro
     // Even a server that has never had a quorum votes without the checks for an empty disk.
     if facts.server.disk != Disk::Empty && facts.servers.is_none() {
         return Err(Error::Failed(format!(
-            "{DATA} contains the data of another server. A purge leaves it if the directory is a mount point or \
-             a link. To discard it, run `sudo systemctl stop {NAME}; sudo find {DATA}/ -mindepth 1 -delete`, and \
-             repeat this command"
+            "{DATA} contains the data of another server. A purge leaves it if the directory is a mount point \
+             or a link. To discard it, run `sudo systemctl stop {NAME}; sudo find {DATA}/ -mindepth 1 \
+             -delete`, and repeat this command"
         )));
     }
     if facts.server.disk == Disk::Used && !is_own {
@@ -175,6 +176,29 @@ pub(super) async fn install_hosts_file(host: &Host) -> Result<(), Error> {
     files.iter().try_for_each(Planned::write)?;
     hosts_file::refresh(conf).await?;
     host.start(&hosts_file::unit_name(NAME), files.iter().any(Planned::changes)).await
+}
+
+/// Returns the operator's step that lets the running servers resolve a new name of the server at `own`.
+///
+/// A server closes a connection from one with a lower ID, and connects back to the name that the other has
+/// announced. Its hosts file lacks that name until `update`, which in turn needs the new server for a quorum.
+pub(super) fn name_instruction(survey: &Survey, own: usize) -> Option<String> {
+    let machines = survey.servers.machines();
+    let host = &machines[own].host;
+    let lacks_name = |index: &usize| {
+        let list = survey.running_list(*index).unwrap_or_default();
+        !list.contains(host) && list.iter().any(|host| hosts_file::is_name(host))
+    };
+    let callers: Vec<_> =
+        (own + 1..machines.len()).filter(lacks_name).map(|index| machines[index].name.to_string()).collect();
+    (hosts_file::is_name(host) && !callers.is_empty()).then(|| {
+        format!(
+            "the new server needs this step once on {}, so that ZooKeeper can resolve its name: echo {host} \
+             | sudo tee -a {CONF}/{}",
+            text::and(&callers),
+            hosts_file::NAMES
+        )
+    })
 }
 
 /// Returns true if Java, or a library that the running server has loaded, was updated since its start.
@@ -253,6 +277,25 @@ fn write_stores() -> Result<bool, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::tests::survey;
+
+    #[test]
+    fn servers_with_a_higher_id_must_learn_a_new_name() {
+        for (list, states, own, expected) in [
+            ("d=w b=y c=z", ["off", "xyz", "xyz"], 0, Some("on b and c,")),
+            ("d=w b=y c=z", ["off", "wyz", "xyz"], 0, Some("on c,")),
+            ("a=x d=w c=z", ["xyz", "off", "xyz"], 1, Some("on c,")),
+            ("a=x b=y d=w", ["xyz", "xyz", "off"], 2, None),
+            ("d=x b=y c=z", ["off", "xyz", "xyz"], 0, None),
+            ("d=10.0.0.4 b=y c=z", ["off", "xyz", "xyz"], 0, None),
+            ("a=x b=y c=z", ["off", "looking", "off"], 0, None),
+        ] {
+            match (name_instruction(&survey(list, states), own), expected) {
+                (Some(text), Some(part)) => assert!(text.contains(part), "{list}: {text}"),
+                (text, part) => assert_eq!(text.as_deref(), part, "{list}"),
+            }
+        }
+    }
 
     #[test]
     fn only_installed_files_count_as_the_runtime() {

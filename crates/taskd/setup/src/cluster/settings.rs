@@ -59,10 +59,10 @@ impl Settings {
     /// Serves HTTPS to other machines with the node's bundle, on `port` or else on the current one. The node
     /// listens on all addresses, which include virtual IPs, and loopback for clients without TLS.
     pub(super) fn enable_https(&mut self, port: Option<u16>) -> Result<(), Error> {
-        if self.get("http", "cert").is_some_and(|path| path.as_str() != Some(BUNDLE)) {
+        if self.has_own_http_certificate() {
             return Err(Error::Usage(format!(
-                "HTTPS would use {BUNDLE}, but http.cert in {FILE} names another certificate: remove http.cert \
-                 and http.key, or set http.listen yourself"
+                "HTTPS would use {BUNDLE}, but http.cert in {FILE} names another certificate: remove \
+                 http.cert and http.key, or set http.listen yourself"
             )));
         }
         let present = self.listen_address("http");
@@ -74,6 +74,11 @@ impl Settings {
             self.set("http", "listen", &SocketAddr::new(all, port).to_string())?;
         }
         self.set("http", "cert", BUNDLE)
+    }
+
+    /// Returns true if `http.cert` names a certificate other than the node's bundle.
+    pub(super) fn has_own_http_certificate(&self) -> bool {
+        self.get("http", "cert").is_some_and(|path| path.as_str() != Some(BUNDLE))
     }
 
     /// Returns the port on which the node serves HTTPS to other machines with its bundle.

@@ -93,6 +93,7 @@ impl Observation for Observed {
             let is_needed = restart && survey.has_quorum();
             plan.step(Stage::ServerStart, title)
                 .require(if is_needed { survey.require_quorum_without(own) } else { Ok(()) }, Duration::MAX)
+                .then(server::name_instruction(survey, own).map(Action::Note))
                 .then([
                     Action::Start { unit: server::NAME, restart },
                     Action::AwaitServer { servers: servers.clone(), own, needs_quorum: true },

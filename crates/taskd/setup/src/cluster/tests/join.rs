@@ -86,6 +86,21 @@ fn the_node_switches_only_after_another_node_has_reported_the_cluster() {
 }
 
 #[test]
+fn https_from_the_join_file_leaves_a_certificate_of_the_operator() {
+    for (text, expected) in [("", Some(443)), ("http.cert = '/own.pem'", None)] {
+        let mut observed = newcomer();
+        observed.request.file.https_port = Some(443);
+        observed.facts.settings = Settings::parse(text).unwrap();
+        let steps = observed.plan(&Progress::default()).unwrap().steps;
+        let port = steps.into_iter().flat_map(|step| step.actions).find_map(|action| match action {
+            Action::StoreSettings(settings) => Some(settings.https_port()),
+            _ => None,
+        });
+        assert_eq!(port, Some(expected), "{text}");
+    }
+}
+
+#[test]
 fn a_member_keeps_its_settings_and_its_identity() {
     let joined = || {
         let observed = newcomer();
