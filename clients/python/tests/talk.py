@@ -61,6 +61,20 @@ def hold(*words: str) -> None:
 
 
 @app.task
+def interject() -> None:
+    print("unfinished", end="")
+    logger.warning("a record")
+
+
+@app.task
+def fork() -> None:
+    if not (pid := os.fork()):
+        say("from ", "a fork")
+        os._exit(0)
+    os.waitpid(pid, 0)
+
+
+@app.task
 def crash() -> None:
     say("last ", "words")
     print("about to", end=" ")

@@ -90,6 +90,13 @@ def test_an_error_names_the_file_and_the_cause_but_not_the_secret(
     assert SECRET not in str(error.value)
 
 
+def test_content_in_place_of_a_path_is_not_quoted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TASKD_CONNECTION_FILE", json.dumps(VALID))
+    with pytest.raises(ValueError, match="not its content") as error:
+        App("shop").handle("a" * 32).status()
+    assert SECRET not in str(error.value)
+
+
 @pytest.mark.parametrize(
     ("certificate", "host", "server_name", "trust", "is_accepted"),
     [

@@ -5,7 +5,7 @@ import random
 import selectors
 import socket
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from taskd_worker._worker import journal, tails
@@ -97,6 +97,57 @@ def test_without_shared_memory_each_write_is_a_message(pair: Pair, monkeypatch: 
     assert pair.received[A] == b"one two"
 
 
+def interrupt(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, handler: Callable[[], None]) -> None:
+    """Runs `handler` like a signal handler, when the next call of a function returns."""
+    original = getattr(owner, name)
+
+    def interrupted(*args: object) -> object:
+        monkeypatch.setattr(owner, name, original)
+        result = original(*args)
+        handler()
+        return result
+
+    monkeypatch.setattr(owner, name, interrupted)
+
+
+def test_a_signal_handler_can_write_during_the_first_write(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    interrupt(monkeypatch, journal, "create_anonymous_file", lambda: pair.write(B, b"signal"))
+    pair.write(A, b"first")
+    pair.deliver()
+    assert pair.received == {A: b"first", B: b"signal"}
+
+
+def test_a_signal_handler_can_turn_the_page_of_a_write(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    pair.write(A, b"first ")
+    interrupt(monkeypatch, journal, "crc32", lambda: pair.write(B, b"x" * 70_000))
+    pair.write(A, b"second")
+    pair.deliver()
+    pair.collect(pair.reader.poll())
+    assert pair.received == {A: b"first second", B: b"x" * 70_000}
+
+
+@pytest.mark.parametrize("name", ["_parse", "queue"])
+def test_an_exception_of_a_signal_handler_loses_no_page(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    def alarm() -> None:
+        raise TimeoutError
+
+    for word in (b"one ", b"two "):
+        pair.write(A, word)
+        pair.deliver()
+        pair.collect(pair.reader.poll())
+    pair.write(A, b"three ")
+    interrupt(monkeypatch, journal if name == "_parse" else pair.sender, name, alarm)
+    with pytest.raises(TimeoutError):
+        pair.writer.queue_page()
+    pair.write(A, "€€€".encode() * 8000)
+    pair.deliver()
+    assert pair.received[A].decode() == "one two three " + "€€€" * 8000
+
+
 def filled(*texts: tuple[tuple[str, int], str]) -> Tails:
     result = Tails()
     for key, text in texts:
@@ -139,7 +190,7 @@ def test_received_attempts_and_then_the_largest_tails_make_room(monkeypatch: pyt
     buffers.append(Chunk(A, False, 0, b"a" * 80))
     buffers.probe_all()
     pieces = buffers.request(REQUEST_BYTES_MAX)[0]
-    assert [(piece["offset"], piece["text"]) for piece in pieces] == [(0, "b" * 30), (40, "a" * 40)]
+    assert [(piece["offset"], piece["text"]) for piece in pieces] == [(0, "b" * 30), (19, "a" * 61)]
 
 
 def test_ended_attempts_are_limited_in_number_and_in_age() -> None:

@@ -80,6 +80,11 @@ def test_a_failure_has_its_whole_log_and_its_traceback(node: Node) -> None:
     assert end["log"] == f"{line}\n"[-4096:]
 
 
+def test_a_record_starts_on_its_own_line(node: Node) -> None:
+    printed, record = received(node, start(node, "interject"), "log").splitlines()
+    assert (printed, record.endswith("a record")) == ("unfinished", True)
+
+
 def test_a_write_larger_than_the_tail_starts_with_a_gap(node: Node) -> None:
     attempt = start(node, "say", "€" * (MIB // 2), "\ud800")
     text = received(node, attempt, "stream")
@@ -100,6 +105,16 @@ def test_a_new_leader_receives_the_tails_of_silent_and_ended_attempts(node: Node
     cancel(node, running)
 
 
+def test_a_reused_task_id_gets_none_of_the_earlier_text(node: Node) -> None:
+    attempt = start(node, "say", "earlier")
+    assert received(node, attempt, "stream") == "earlier"
+    node.until_synced()
+    node.reset()
+    node.output.clear()
+    start(node, "say", "later", attempt=attempt)
+    assert received(node, attempt, "stream") == "later"
+
+
 def test_an_end_does_not_wait_for_output(node: Node) -> None:
     node.output_fault = OUTAGE
     flood, attempt = start(node, "flood"), start(node, "say", "token")
@@ -111,6 +126,12 @@ def test_an_end_does_not_wait_for_output(node: Node) -> None:
     text = received(node, flood, "stream")
     expected = "".join(f"{number:0999}\n" for number in range(len(text) // 1000))
     assert expected.endswith(text.rpartition("\0")[2])
+
+
+def test_a_write_from_a_forked_process_causes_one_warning(tmp_path: Path) -> None:
+    with served(tmp_path, "process") as (node, worker):
+        assert "output" not in node.end_of(start(node, "fork"))
+        assert worker.log().count("forked process is discarded") == 1
 
 
 def test_an_earlier_edition_has_streams_and_an_old_cluster_causes_one_warning(tmp_path: Path) -> None:

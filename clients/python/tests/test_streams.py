@@ -74,8 +74,9 @@ def test_unknown_tasks_and_foreign_cursors_are_errors() -> None:
     with pytest.raises(RequestError, match="cursor") as error:
         list(other.stream(end.cursor))
     assert error.value.status == 400
-    with pytest.raises(ValueError, match="invalid cursor"):
-        other.stream("x" * 5000)
+    for cursor in ("x" * 5000, '"' * 4096):
+        with pytest.raises(ValueError, match="invalid cursor"):
+            other.stream(cursor)
     with pytest.raises(ResultExpired):
         list(talk.app.handle(ID).stream())
 
@@ -211,6 +212,14 @@ def test_an_iteration_continues_in_a_forked_process(scripted: Scripted) -> None:
     assert (is_complete, os.waitpid(pid, 0)[1]) == (True, 0)
 
 
+def test_other_requests_do_not_use_the_connection_of_a_poll(scripted: Scripted) -> None:
+    scripted.unknown = ID
+    with pytest.raises(ResultExpired):
+        next(scripted.app.handle(ID).stream())
+    client = scripted.app._client
+    assert client._connections.take(client._endpoint()) is None
+
+
 def test_an_outage_is_retried_until_the_timeout(scripted: Scripted) -> None:
     scripted.fault = OUTAGE
     with pytest.raises(TimeoutError, match=ID):
@@ -235,6 +244,16 @@ def test_a_reader_follows_a_row_of_the_outbox(
     scripted.app._client.router = Mock(request=lambda _: views.pop(0))
     event = next(scripted.app.handle(ID).stream(timeout=60))
     assert (event.type, event.task) == expected
+    if event.type == "end":
+        views.append({"id": ID, **row})
+        assert list(scripted.app.handle(ID).stream(event.cursor)) == [event]
+        assert scripted.polls[-1] == [{"id": ID}]
+
+
+def test_a_timeout_names_the_unreachable_node() -> None:
+    with pytest.raises(TimeoutError, match=r"no response from taskd at .*absent\.sock"):
+        next(App("reader").handle(ID).stream(timeout=1))
+    until(lambda: not polling_threads(), "the poll to end")
 
 
 def test_nodes_without_streams_are_skipped_or_explained() -> None:

@@ -7,7 +7,7 @@ import { type Duration, milliseconds, startTimer } from "./time.js";
 const QUEUE_BYTES_MAX = 64 * 1024;
 const EVENT_OVERHEAD_BYTES = 128;
 /** The protocol's form of a cursor. Other text could fail the request that all readers share. */
-const CURSOR = /^[\x21-\x7e]{1,4096}$/;
+const CURSOR = /^[\w.~-]{1,4096}$/;
 
 /** An event of a task's stream. */
 export interface StreamEvent {

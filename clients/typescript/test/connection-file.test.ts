@@ -80,6 +80,12 @@ it("lets options and variables override single entries", () => {
   assert.equal(resolveSettings({ token: "" }).token, undefined);
 });
 
+it("does not quote content in place of a path", () => {
+  process.env.TASKD_CONNECTION_FILE = JSON.stringify({ urls: ["https://a"], token: SECRET });
+  const message = "TASKD_CONNECTION_FILE must be the path of a connection file, not its content";
+  assert.throws(() => resolveSettings({}), { message });
+});
+
 it("reports a malformed file without its secret", () => {
   const valid = { urls: ["https://a"], token: SECRET };
   for (const [content, cause] of [

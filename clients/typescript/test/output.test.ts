@@ -10,6 +10,7 @@ import type { Channel, End, Piece, Start } from "../dist/protocol.js";
 import { boundBacklog } from "../dist/worker/backlog.js";
 import { OutputSender } from "../dist/worker/sender.js";
 import { Tails } from "../dist/worker/tails.js";
+import { Writer } from "../dist/worker/writer.js";
 import { pathOf, scriptedNode, taskdWorker, until } from "./support.js";
 
 const MIB = 1024 * 1024;
@@ -180,6 +181,17 @@ describe("tails", () => {
     assert.deepEqual([tails.isDue, tails.bytes, tails.end("a.1")?.stream_bytes], [false, 0, 4]);
   });
 
+  it("send none of the earlier text if a task's ID is reused", () => {
+    const tails = new Tails();
+    write(tails, "a", "earlier");
+    tails.end("a.1");
+    tails.forget("a.1");
+    write(tails, "a", "later");
+    tails.query();
+    const texts = tails.take(MIB).pieces.map(({ text }) => text);
+    assert.deepEqual([texts, tails.bytes], [["later"], 5]);
+  });
+
   it("bound the number and the age of ended attempts", () => {
     const tails = new Tails();
     for (let index = 0; index < 5000; index++) {
@@ -214,11 +226,32 @@ describe("the sender", () => {
     assert.deepEqual(await flush(t, [404, 404], [429, 413]), [404, 429, 404, 413, 200]);
   });
 
+  it("ends a pause for a new leader", async (t) => {
+    const warning = t.mock.method(process.stderr, "write", () => true);
+    let requests = 0;
+    const urls = [await scriptedNode(t, () => ({ status: ++requests > 1 ? 200 : 409, next: [4] }))];
+    const connection = new Connection({ urls, token: "", caFile: undefined, requestTimeoutMs: 0 });
+    const sender = new OutputSender(connection, "session", "name");
+    sender.write({ type: "output", key: "a.1", channel: "log", text: "text" });
+    await until("the warning", () => warning.mock.callCount() > 0);
+    sender.resend();
+    await sender.close(60_000);
+    assert.equal(requests, 2);
+  });
+
   it("pauses and warns if no node accepts output", async (t) => {
     const stderr = t.mock.method(process.stderr, "write", () => true);
     assert.deepEqual(await flush(t, [405], [409]), [405, 409]);
     assert.match(String(stderr.mock.calls[0]?.arguments[0]), /requires taskd 0\.7/);
   });
+});
+
+it("starts a record on its own line", () => {
+  let log = "";
+  const writer = new Writer("a.1", true, (event) => (log += event.type === "output" ? event.text : ""));
+  writer.write("stdout", "unfinished");
+  for (const record of ["one\n", "two\n"]) writer.write("record", record);
+  assert.equal(log, "unfinished\none\ntwo\n");
 });
 
 it("bounds the backlog of a standard stream, and calls all callbacks", async () => {

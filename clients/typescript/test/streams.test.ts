@@ -126,7 +126,8 @@ describe("a stream", () => {
     await aborted;
     await assert.rejects(collect(handle.stream({ signal: controller.signal })), RangeError);
     await assert.rejects(collect(handle.stream({ timeout: 1 })), { name: "TimeoutError" });
-    await assert.rejects(collect(handle.stream({ after: "x".repeat(5000) })), { status: 400 });
+    for (const after of ["x".repeat(5000), '"'.repeat(4096)])
+      await assert.rejects(collect(handle.stream({ after })), { status: 400 });
   });
 
   it("does not keep the process alive after a break", async (t) => {
@@ -137,6 +138,30 @@ describe("a stream", () => {
     const program = new Program(process.execPath, ["--eval", script], pathOf(".."), { TASKD_URL: url });
     (await nextPoll()).respond({ reader: 0, events: [text("c1")] });
     assert.equal(await program.exitCode, 0, program.output);
+  });
+
+  it("does not keep the process alive if it is abandoned", async (t) => {
+    const { url, nextPoll } = await holdingNode(t);
+    const script = `new (require("taskd-worker").App)("chat").handle("${A}").stream().next();`;
+    const program = new Program(process.execPath, ["--eval", script], pathOf(".."), { TASKD_URL: url });
+    (await nextPoll()).respond({ reader: 0, events: [text("c1")] });
+    assert.equal(await program.exitCode, 0, program.output);
+  });
+
+  it("leaves an idle reader out until its next call", async (t) => {
+    const { app, nextPoll } = await holdingNode(t);
+    const [idle, active] = [app.handle(A).stream(), app.handle(B).stream()];
+    const first = idle.next();
+    void active.next();
+    const poll = await nextPoll();
+    const now = performance.now.bind(performance);
+    t.mock.method(performance, "now", () => now() + 6000);
+    poll.respond({ reader: 0, events: [text("c1")] });
+    await first;
+    assert.deepEqual((await nextPoll()).readers, [{ id: B }]);
+    void idle.next();
+    assert.deepEqual((await nextPoll()).readers, [{ id: B }, { id: A, after: "c1" }]);
+    await Promise.all([idle.return?.(), active.return?.()]);
   });
 
   it("avoids old and failing nodes, and names the required release", async (t) => {

@@ -26,6 +26,8 @@ class ConnectionFile(NamedTuple):
 
 def read(path: str) -> ConnectionFile:
     """Raises `ValueError`, whose message contains no part of the file."""
+    if '"token"' in path or path.lstrip().startswith("{"):
+        raise ValueError(f"{VARIABLE} must be the path of a connection file, not its content")
     try:
         with open(path, "rb") as file:
             return _parse(file.read(_BYTES_MAX + 1))

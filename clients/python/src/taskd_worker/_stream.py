@@ -17,7 +17,10 @@ from ._errors import RequestError, ResultExpired
 _TYPES = ("attempt", "text", "gap", "end")
 
 # A cursor often comes from a browser. An invalid one must not fail the request that other readers share.
-_CURSOR = re.compile(r"[!-~]{1,4096}")
+_CURSOR = re.compile(r"[A-Za-z0-9._~-]{1,4096}")
+
+# The cursor of a row of an outbox that has finished without a task. Nodes would reject it.
+_ROW_CURSOR = "outbox"
 
 _PAUSE_SECONDS_MIN = 0.05
 _PAUSE_SECONDS_MAX = 1.0
@@ -53,9 +56,8 @@ class Follower:
         if after not in (None, "") and not (isinstance(after, str) and _CURSOR.fullmatch(after)):
             raise ValueError(f"invalid cursor {after!r:.80}: expected the cursor of an event")
         self._transport = transport
-        self._reader = Reader(id, after or None, deadline)
+        self._reader = Reader(id, None if after in ("", _ROW_CURSOR) else after, deadline)
         self._pauses = Backoff(_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX)
-        self._outage: RequestError | None = None
         self._may_be_row = getattr(transport, "router", None) is not None
         self._has_ended = False
 
@@ -87,7 +89,6 @@ class Follower:
     def _convert(self, batch: list[Event]) -> Iterator[StreamEvent]:
         """Yields the known events, and then enforces the timeout."""
         for event in batch:
-            self._outage = None
             if event["type"] in _TYPES:
                 self._has_ended = event["type"] == "end"
                 yield StreamEvent(
@@ -102,7 +103,7 @@ class Follower:
                 )
         if not self._has_ended and not self._reader.remaining():
             id = self._reader.id
-            hint = self._outage or f"see `taskd task why {id}`"
+            hint = self._reader.outage or f"see `taskd task why {id}`"
             raise TimeoutError(f"timed out while reading the stream of task {id}; {hint}")
 
     def _recover(self, error: RequestError) -> Operation[list[Event]]:
@@ -115,7 +116,7 @@ class Follower:
         is_temporary = error.status is None or error.status >= 500 or error.status == 429
         if not is_temporary or reader.deadline is None:
             raise error
-        self._outage = error
+        reader.outage = str(error)
         return []
 
     def _find_in_outbox(self) -> Operation[list[Event]]:
@@ -132,4 +133,4 @@ class Follower:
         self._may_be_row = "spec" not in task
         if "spec" in task or task["state"] not in ("cancelled", "failed"):
             return []
-        return [{"type": "end", "cursor": "end", "task": reader.id, "state": task["state"]}]
+        return [{"type": "end", "cursor": _ROW_CURSOR, "task": reader.id, "state": task["state"]}]

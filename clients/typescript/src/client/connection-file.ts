@@ -15,6 +15,8 @@ export interface ConnectionFile {
 }
 
 export function readConnectionFile(path: string): ConnectionFile {
+  if (/^\s*\{|"token"/.test(path))
+    throw new Error("TASKD_CONNECTION_FILE must be the path of a connection file, not its content");
   try {
     return parse(readBounded(path));
   } catch (cause) {

@@ -166,7 +166,7 @@ function finalError(last: RequestError, previous: RequestError | undefined, elap
   if (cause.status === undefined) {
     return new RequestError(
       `${cause.message} (retried for ${(elapsedMs / 1000).toFixed(1)} s). Is the node running? ` +
-        "Check TASKD_URL, or run `taskd-worker dev` in the project directory",
+        "Check TASKD_URL or TASKD_CONNECTION_FILE, or run `taskd-worker dev` in the project directory",
     );
   }
   if (cause === last) return last;

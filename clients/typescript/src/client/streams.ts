@@ -14,6 +14,8 @@ const READERS_MAX = 256;
 const INTERRUPT_AFTER_MS = 25;
 /** The interval between requests grows with their size, so that they are not repeated for every event. */
 const INTERVAL_MS_PER_READER = 0.04;
+/** A reader whose application has requested no event for this time is left out. It may be abandoned. */
+const IDLE_MS = 5000;
 
 const EVENT_TYPES = ["attempt", "text", "gap", "end"];
 const ERROR_STATUSES: Record<string, number> = { invalid: 400, conflict: 409, full: 429, no_leader: 503 };
@@ -29,8 +31,9 @@ interface Reader {
   readonly id: string;
   readonly sink: StreamSink;
   after: string | undefined;
-  /** Unset while the sink is full. */
+  /** Unset while the sink is full or idle. */
   group: Group | undefined;
+  pulledAt: number;
 }
 
 export class Streams {
@@ -42,9 +45,10 @@ export class Streams {
   }
 
   follow(id: string, after: string | undefined, sink: StreamSink): StreamSource {
-    const reader: Reader = { id, sink, after, group: undefined };
+    const reader: Reader = { id, sink, after, group: undefined, pulledAt: 0 };
     return {
       pull: () => {
+        reader.pulledAt = performance.now();
         if (!reader.group) detached(() => this.#groupWithRoom().add(reader));
       },
       close: () => reader.group?.remove(reader),
@@ -96,7 +100,7 @@ class Group {
 
   /** Never rejects. */
   async #run(): Promise<void> {
-    while (this.size > 0) {
+    for (this.#removeIdle(); this.size > 0; this.#removeIdle()) {
       // A replacement does not wait and is not interrupted, so that new readers cannot starve the others.
       const waits = !this.#controller.signal.aborted;
       if (!waits) this.#controller = new AbortController();
@@ -117,6 +121,13 @@ class Group {
         for (const { sink, group } of readers) if (group === this) sink.fail(error);
       }
     }
+  }
+
+  /** Ends the group if no application waits for an event, so that it does not keep the process alive. */
+  #removeIdle(): void {
+    const idle = [...this.#readers].filter(({ sink }) => !sink.isWaiting);
+    const pulledAtMin = idle.length === this.size ? Infinity : performance.now() - IDLE_MS;
+    for (const reader of idle) if (reader.pulledAt < pulledAtMin) this.remove(reader);
   }
 
   async #poll(readers: Reader[], waits: boolean, signal: AbortSignal): Promise<Page[]> {

@@ -45,6 +45,11 @@ export class OutputSender {
     this.#name = name;
   }
 
+  /** Discards the output of an earlier task with the same ID. */
+  start(key: string): void {
+    this.#tails.forget(key);
+  }
+
   write(event: OutputEvent): void {
     if (this.#phase === "closed") return;
     this.#tails.write(event);
@@ -60,6 +65,10 @@ export class OutputSender {
   /** Sends a new leader the retained output that it lacks. */
   resend(): void {
     this.#tails.query();
+    if (this.#phase === "paused") {
+      clearTimeout(this.#timer);
+      this.#phase = "idle";
+    }
     this.#wake();
   }
 

@@ -277,6 +277,9 @@ export class Session implements PoolListener {
     const response = await this.#connection
       .send<SyncResponse>(request, timeoutMs)
       .catch((error: RequestError) => error);
+    // A new leader sets `registered` only in one response, which can be superseded or lost.
+    if (!(response instanceof RequestError) && (response.registered || this.#failures > 0))
+      this.#sender.resend();
     // Rule 1.
     if (seq !== this.#seq) return;
     this.#clearTimers();
@@ -308,7 +311,6 @@ export class Session implements PoolListener {
   #apply(response: SyncResponse, statement: Statement, sentAt: number): boolean {
     if (this.#leaseMs === undefined || this.#loggedError) log("info", `connected as ${response.worker}`);
     if (this.#failures > 0) this.#uploads.retryNow();
-    if (response.registered) this.#sender.resend();
     this.#leaseMs = response.lease_ms;
     this.#failures = 0;
     this.#loggedError = undefined;
@@ -332,6 +334,7 @@ export class Session implements PoolListener {
       const key = attemptKey(start.attempt);
       if (this.#ledger.has(key)) continue;
       this.#ledger.accept(key, start.attempt);
+      this.#sender.start(key);
       if (this.#uploads.hasResult(start.attempt.task))
         this.#ledger.end(key, { attempt: start.attempt, ...REPEATED });
       else if (!mayStart || !this.#pool.run(key, start))

@@ -49,7 +49,7 @@ export interface Batch {
 export class Tails {
   #running = new Map<string, Entry>();
   /** Oldest first. */
-  #ended: Entry[] = [];
+  #ended = new Map<string, Entry>();
   /** The feeds that need a piece, in the order of their turns. */
   #due = new Set<Feed>();
   #bytes = 0;
@@ -60,11 +60,19 @@ export class Tails {
   }
 
   get isEmpty(): boolean {
-    return this.#running.size === 0 && this.#ended.length === 0;
+    return this.#running.size === 0 && this.#ended.size === 0;
   }
 
   get isDue(): boolean {
     return this.#due.size > 0;
+  }
+
+  /** Drops the tails of an ended attempt. Call this at a start, because a task's ID can be reused. */
+  forget(key: string): void {
+    const entry = this.#ended.get(key);
+    if (!entry) return;
+    this.#ended.delete(key);
+    for (const feed of feedsOf(entry)) this.#drop(feed);
   }
 
   write({ key, channel, text, skipped }: OutputEvent): void {
@@ -85,7 +93,7 @@ export class Tails {
     if (!entry) return undefined;
     this.#running.delete(key);
     entry.endedAt = performance.now();
-    if (this.#ended.push(entry) > ENDED_MAX) this.#forget(this.#ended.shift() as Entry);
+    if (this.#ended.set(key, entry).size > ENDED_MAX) this.forget(this.#ended.keys().next().value as string);
     return { log_bytes: entry.log?.tail.end ?? 0, stream_bytes: entry.stream?.tail.end ?? 0 };
   }
 
@@ -93,6 +101,7 @@ export class Tails {
   expire(now: number): void {
     this.#forgetEnded(({ endedAt }) => now - endedAt > ENDED_MS);
     this.#running = renewed(this.#running);
+    this.#ended = renewed(this.#ended);
   }
 
   /** Schedules a piece for every tail, even an empty one, so that a new leader reports what it lacks. */
@@ -142,17 +151,7 @@ export class Tails {
   }
 
   #forgetEnded(isUnneeded: (entry: Entry) => boolean): void {
-    const retained: Entry[] = [];
-    for (const entry of this.#ended) {
-      if (isUnneeded(entry)) this.#forget(entry);
-      else retained.push(entry);
-    }
-    this.#ended = retained;
-  }
-
-  #forget({ log, stream }: Entry): void {
-    if (log) this.#drop(log);
-    if (stream) this.#drop(stream);
+    for (const [key, entry] of this.#ended) if (isUnneeded(entry)) this.forget(key);
   }
 
   #drop(feed: Feed): void {
@@ -168,7 +167,7 @@ export class Tails {
   }
 
   #feeds(): Feed[] {
-    return [...this.#running.values(), ...this.#ended].flatMap(feedsOf);
+    return [...this.#running.values(), ...this.#ended.values()].flatMap(feedsOf);
   }
 }
 

@@ -17,6 +17,7 @@ export class Writer {
   readonly #isLogLive: boolean;
   readonly #emit: (event: Line) => void;
   readonly #sources: Partial<Record<Source, Characters>> = {};
+  #isMidLine = false;
 
   /** Unless `isLogLive`, the log only serves as the last output of a failure. */
   constructor(key: string, isLogLive: boolean, emit: (event: Line) => void) {
@@ -41,8 +42,9 @@ export class Writer {
     if (!text) return;
     if (source === "stream") return this.#sendLive("stream", text);
     const plain = stripVTControlCharacters(text);
-    if (this.#isLogLive) this.#sendLive("log", plain);
-    else this.#emit({ type: "log", key: this.#key, text: plain });
+    if (!this.#isLogLive) return this.#emit({ type: "log", key: this.#key, text: plain });
+    this.#sendLive("log", source === "record" && this.#isMidLine ? `\n${plain}` : plain);
+    if (plain) this.#isMidLine = !plain.endsWith("\n");
   }
 
   /** Omits the beginning of a text that the supervisor could not retain. */

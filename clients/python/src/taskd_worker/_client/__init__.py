@@ -17,7 +17,7 @@ from .backoff import Backoff
 from .connections import Connections
 from .http import Connection, Response
 from .polls import Polls
-from .reader import Event, Reader
+from .reader import PATH, Event, Reader
 from .transfers import Transfers
 from .transport import Abandoned, Request, Transfer, Transport, Upload
 
@@ -59,6 +59,8 @@ class Client(Transport):
         self._preferred = 0
         self.transfers = Transfers(settings, timeout)
         self._connections = Connections(_CONNECTIONS_MAX)
+        # A node counts a connection against the limit for its latest kind of request.
+        self._stream_connections = Connections(_CONNECTIONS_MAX)
         self._limits = _Limits(_CONNECTIONS_MAX)
         self._transfer_limits = _Limits(_TRANSFERS_MAX)
         self._polls: dict[int, Polls] = {}
@@ -111,7 +113,7 @@ class Client(Transport):
         tries = _Tries(self, request)
         while True:
             endpoint = self._endpoint()
-            connection = self._connections.take(endpoint)
+            connection = self._pool_for(request).take(endpoint)
             deadline = tries.deadline(is_pooled=connection is not None)
             outcome: Response | OSError
             try:
@@ -122,6 +124,8 @@ class Client(Transport):
             result = tries.evaluate(endpoint, connection, outcome)
             if isinstance(result, dict):
                 return result
+            if request.on_retry:
+                request.on_retry(_describe(endpoint, outcome))
             time.sleep(result)
             if request.is_abandoned and request.is_abandoned():
                 raise Abandoned
@@ -161,6 +165,7 @@ class Client(Transport):
 
     def discard_idle(self) -> None:
         self._connections.discard()
+        self._stream_connections.discard()
         self.transfers.discard_idle()
 
     def _endpoint(self) -> Endpoint:
@@ -169,6 +174,9 @@ class Client(Transport):
             endpoints = self._endpoints = self.settings.endpoints()
             self.discard_idle()
         return endpoints[self._preferred % len(endpoints)]
+
+    def _pool_for(self, request: Request) -> Connections:
+        return self._stream_connections if request.path == PATH else self._connections
 
     def _limit(self, request: Request) -> AbstractAsyncContextManager[None]:
         return nullcontext() if request.wait else self._limits.current()
@@ -185,7 +193,7 @@ class Client(Transport):
                     raise Abandoned
             return response
         finally:
-            self._connections.release(connection, response is not None)
+            self._pool_for(request).release(connection, response is not None)
 
     async def _aexchange(self, connection: Connection, request: Request, deadline: float) -> Response:
         response = None
@@ -283,7 +291,7 @@ class _Tries:
                 self._client.skip(endpoint)
             if isinstance(outcome, Response):
                 raise outcome.error(endpoint)
-            raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}") from outcome
+            raise RequestError(_describe(endpoint, outcome)) from outcome
         if is_stale and (not isinstance(outcome, TimeoutError) or not self._has_lost_pool):
             return self._replace_stale(endpoint, isinstance(outcome, TimeoutError))
         tries_max = len(self._client._endpoints) + self._has_lost_pool
@@ -293,10 +301,10 @@ class _Tries:
             if expired or not outcome.is_transient():
                 raise outcome.error(endpoint)
         elif isinstance(outcome, ssl.SSLCertVerificationError):
-            raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}") from outcome
+            raise RequestError(_describe(endpoint, outcome)) from outcome
         elif expired:
             raise RequestError(
-                f"no response from taskd at {endpoint.url}: {outcome} "
+                f"{_describe(endpoint, outcome)} "
                 f"(retried for {time.monotonic() - self._start:.1f} s). Is the node running? "
                 "Check TASKD_URL or TASKD_CONNECTION_FILE, or run `taskd-worker dev` in the project directory"
             ) from outcome
@@ -325,6 +333,12 @@ class _Tries:
         if self._failures % nodes:
             return 0
         return max(min(self._backoff.next_delay(), self._end - time.monotonic()), 0)
+
+
+def _describe(endpoint: Endpoint, outcome: Response | OSError) -> str:
+    if isinstance(outcome, Response):
+        return str(outcome.error(endpoint))
+    return f"no response from taskd at {endpoint.url}: {outcome}"
 
 
 def _connect(endpoint: Endpoint, deadline: float) -> Connection:

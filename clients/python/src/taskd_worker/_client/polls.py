@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from .._errors import RequestError
@@ -134,7 +135,8 @@ class Polls:
     def _request(self, poll: _Poll, readers: list[Reader], may_wait: bool) -> dict[str, Any]:
         wait = WAIT_SECONDS_MAX if may_wait else 0
         is_abandoned = poll.is_outdated if may_wait else poll.is_deserted
-        request = Request("POST", PATH, request_body(readers, wait), wait, is_abandoned=is_abandoned)
+        body, on_retry = request_body(readers, wait), partial(_set_outage, readers)
+        request = Request("POST", PATH, body, wait, is_abandoned=is_abandoned, on_retry=on_retry)
         rejections = 0
         while True:
             try:
@@ -148,6 +150,7 @@ class Polls:
                     raise RequestError(f"{error} ({hint})", 409) from None
 
     def _deliver(self, readers: list[Reader], pages: list[dict[str, Any]]) -> None:
+        _set_outage(readers, "")
         with self._lock:
             for page in pages:
                 readers[page["reader"]].accept(page)
@@ -174,6 +177,11 @@ class Polls:
             # The loop may have been closed without cancelling its tasks.
             with suppress(RuntimeError):
                 loop.call_soon_threadsafe(_resolve, batch)
+
+
+def _set_outage(readers: Iterable[Reader], cause: str) -> None:
+    for reader in readers:
+        reader.outage = cause
 
 
 def _resolve(futures: Iterable[asyncio.Future[None]]) -> None:

@@ -34,6 +34,8 @@ class Reader:
         """The end of the iteration according to `time.monotonic`."""
         self.is_closed = False
         """True if the consumer has left. A finalizer can set this at any time, without a lock."""
+        self.outage = ""
+        """The latest failure of a request, unless a response has arrived since."""
         self._after = after
         self._events: list[Event] = []
         self._size = 0

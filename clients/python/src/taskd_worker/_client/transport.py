@@ -39,6 +39,8 @@ class Request(NamedTuple):
     once_per_node: bool = False
     is_abandoned: Callable[[], bool] | None = None
     """Is called regularly while a blocking request waits. A true result raises `Abandoned`."""
+    on_retry: Callable[[str], None] | None = None
+    """Receives the cause before a blocking request is repeated."""
 
 
 class Abandoned(Exception):

@@ -72,6 +72,7 @@ class Attempts:
         batches: dict[Process, list[dict[str, Any]]] = {}
         for key, start, history, process in self._placement.place(now):
             attempt = self._running[key] = Attempt(key, start, history, process, now)
+            self._tails.start(key)
             self._next_check = min(self._next_check, attempt.deadline())
             batches.setdefault(process, []).append(start)
             if attempt.tolerance:

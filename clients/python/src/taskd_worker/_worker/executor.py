@@ -29,7 +29,7 @@ from .._encoding import json as _json
 from .._encoding import references
 from .._errors import Fail, RequestError
 from .._execution import End
-from .._log import logger
+from .._log import logger, warn_once
 from .._replay.parking import Parking
 from .._span import AttemptSpan
 from . import capture, channel, ends, histories, journal, scopes, subprocesses, telemetry
@@ -115,7 +115,7 @@ class Executor(ABC):
         work = Work(Context(start, self._report), self.children, self._initial_members)
         self.running[work.key] = work
         work.context._on_transfer = partial(self._send, "transfer", work.key)
-        work.context._on_write = partial(self._write, work.key, False)
+        work.context._on_write = partial(self._write_stream, work.key)
         if not self._has_uploads and start.get("workflow"):
             start["workflow"]["has_storage"] = False
         if self._app._defaults.spans:
@@ -164,7 +164,18 @@ class Executor(ABC):
         if not self.sends_logs or work.context._start.get("workflow"):
             self._send("log", work.key, data[-channel.TEXT_BYTES_MAX :])
         elif text := work.complete_text(stream, data):
+            if stream is None and work.is_mid_line:
+                text = b"\n" + text
+            work.is_mid_line = not text.endswith(b"\n")
             self._write(work.key, True, text)
+
+    def _write_stream(self, key: Key, data: bytes) -> None:
+        if not self._journal:
+            warn_once("streams are discarded until the worker is restarted with taskd-worker 0.7")
+        elif os.getpid() != self._pid:
+            warn_once("the stream text of a forked process is discarded: write from the handler's process")
+        else:
+            self._write(key, False, data)
 
     def _write(self, key: Key, is_log: bool, data: bytes) -> None:
         if self._journal and (work := self.running.get(key)) and os.getpid() == self._pid:

@@ -64,6 +64,8 @@ class Writer:
         self._number = 0
         self._watched_until = 0.0
         self._is_turning = False
+        # The writes that did not fit into a page, and belong to the next message.
+        self._extra: list[_Part] = []
 
     def write(self, key: Key, is_log: bool, data: bytes) -> None:
         source = _SOURCE.pack(key[0].encode(), key[1], is_log)
@@ -84,38 +86,58 @@ class Writer:
         if not self._buffers or len(data) > _PAGE_BYTES:
             return False
         body = source + data
-        with self._lock:
-            record = _HEADER.pack(crc32(body, self._number), len(body)) + body
-            try:
-                self._buffers[self._number % 2].write(record)
-            except ValueError:
-                return False
-        return True
+        while True:
+            number = self._number
+            record = _HEADER.pack(crc32(body, number), len(body)) + body
+            with self._lock:
+                # Another thread or a signal handler may have turned the page.
+                if number == self._number:
+                    try:
+                        self._buffers[number % 2].write(record)
+                    except ValueError:
+                        return False
+                    return True
 
     def _send(self, *extra: _Part) -> None:
         with self._lock:
-            self._turn_page(*extra)
+            self._extra += extra
+            if self._is_turning:
+                # The interrupted call sends the text. Waiting for the sender with the lock could deadlock.
+                return
+            self._turn_page()
         # Other threads can continue to write while this one waits for the supervisor.
         self._sender.drain()
 
-    def _turn_page(self, *extra: _Part) -> None:
-        if self._is_turning:
-            return
-        self._is_turning = True
+    def _turn_page(self) -> None:
+        while not self._is_turning:
+            self._is_turning = True
+            try:
+                self._replace_page()
+            finally:
+                self._is_turning = False
+            if not self._extra:
+                return
+
+    def _replace_page(self) -> None:
+        self._watched_until = clock() + WATCH_SECONDS
+        number = self._number
+        full = self._buffers[number % 2] if self._buffers else None
+        if full:
+            self._buffers[(number + 1) % 2].seek(0)
+        self._number += 1
+        extra, self._extra = self._extra, []
         try:
-            self._watched_until = clock() + WATCH_SECONDS
-            number, parts = self._number, []
-            if self._buffers:
-                full, empty = self._buffers[number % 2], self._buffers[(number + 1) % 2]
-                empty.seek(0)
-                self._number += 1
-                parts = [(source, 0, data) for source, data in _parse(full, 0, full.tell())[0].items()]
-            else:
-                self._number += 1
+            if not full:
                 self._share_buffers()
-            self._sender.queue("output", number, [*parts, *extra])
-        finally:
-            self._is_turning = False
+            self._queue(number, full, extra)
+        except BaseException:
+            # A signal handler of the application has raised, for example for an alarm.
+            self._queue(number, full, extra)
+            raise
+
+    def _queue(self, number: int, page: mmap.mmap | None, extra: list[_Part]) -> None:
+        texts = _parse(page, 0, page.tell())[0] if page else {}
+        self._sender.queue("output", number, [*((source, 0, data) for source, data in texts.items()), *extra])
 
     def _share_buffers(self) -> None:
         """Creates the buffers. After a failure, the next write becomes a message as well, and tries again."""
@@ -150,8 +172,10 @@ class Reader:
             os.close(descriptor)
 
     def accept(self, number: int, parts: list[_Part]) -> list[Chunk]:
-        """Returns the rest of a page from its message."""
-        found = self._found
+        """Returns the rest of a page from its message, unless the message is a repetition."""
+        if number < self._number:
+            return []
+        found = self._found if number == self._number else {}
         self._begin(number + 1)
         return [_chunk(source, skipped, data[found.pop(source, 0) :]) for source, skipped, data in parts]
 

@@ -37,6 +37,7 @@ class Link:
         endpoints: Sequence[Endpoint],
         wake: Callable[[], None],
         deliver: Callable[[Endpoint, Response | OSError], None],
+        on_superseded: Callable[[Response], None] | None = None,
     ) -> None:
         self.timeout = 5.0
         """The time allowed for a connection or a response, in addition to a request's own wait."""
@@ -44,6 +45,7 @@ class Link:
         self._endpoints = list(endpoints)
         self._wake = wake
         self._deliver = deliver
+        self._on_superseded = on_superseded
         self._idle: list[Connection] = []
         self._current: Connection | None = None
         self._deadlines: dict[Connection, float] = {}
@@ -170,6 +172,8 @@ class Link:
         if is_current:
             self._current = None
             self._deliver(connection.endpoint, response)
+        elif self._on_superseded:
+            self._on_superseded(response)
 
     def _on_idle_event(self, connection: Connection) -> None:
         # TLS session tickets also make an idle connection readable.

@@ -97,6 +97,8 @@ class Supervisor:
         )
         self._collector = Collector(self._attempts.on_output)
         self._output: OutputSender | None = None
+        # A new leader sets `registered` only in one response, which can be lost.
+        self._may_have_new_leader = False
         self._schedules: Schedules | None = None
         self._relay = RelayProcess(config.child, config.name)
         # Under `nohup`, the worker outlives its terminal.
@@ -299,7 +301,7 @@ class Supervisor:
 
     def _connect(self, settings: Settings) -> None:
         endpoints = settings.endpoints()
-        self._link = Link(self._selector, endpoints, self._wake, self._on_response)
+        self._link = Link(self._selector, endpoints, self._wake, self._on_response, self._on_superseded)
         self._output = OutputSender(
             self._tails, self._session.output_path, self._config.name, self._selector, endpoints, self._wake
         )
@@ -325,6 +327,11 @@ class Supervisor:
                 return
         self._on_failure(endpoint, outcome)
 
+    def _on_superseded(self, response: Response) -> None:
+        with suppress(OSError):
+            if self._output and response.status == 200 and response.json().get("registered"):
+                self._output.on_new_leader()
+
     def _on_success(self, endpoint: Endpoint, response: dict[str, Any]) -> None:
         assert self._link is not None
         now, session = clock(), self._session
@@ -337,8 +344,9 @@ class Supervisor:
             self._attempts.stop(key, "cancelled", now)
         self._attempts.start(update.starts, now)
         self._link.succeeded()
-        if self._output and response.get("registered"):
+        if self._output and (response.get("registered") or self._may_have_new_leader):
             self._output.on_new_leader()
+        self._may_have_new_leader = False
         if self._schedules and response.get("registered") and response.get("from_leader"):
             self._schedules.verify()
         if is_first:
@@ -353,6 +361,7 @@ class Supervisor:
     def _on_failure(self, endpoint: Endpoint, outcome: Response | OSError) -> None:
         assert self._link is not None
         now = clock()
+        self._may_have_new_leader = True
         status = outcome.status if isinstance(outcome, Response) else None
         if isinstance(outcome, Response):
             message = str(outcome.error(endpoint))

@@ -79,6 +79,11 @@ class Tails:
     def is_due(self) -> bool:
         return bool(self._due)
 
+    def start(self, key: Key) -> None:
+        """Forgets the attempt of an earlier task with the same ID."""
+        if key in self._ended:
+            self._forget(key)
+
     def append(self, chunk: Chunk) -> None:
         """Adds output of a running attempt."""
         key, is_log, skipped, data = chunk
@@ -98,7 +103,7 @@ class Tails:
         self._due[tail] = None
         if len(tail.data) > TAIL_BYTES_MAX:
             self._trim(tail, TAIL_BYTES_MAX)
-        while self._bytes > _BYTES_MAX:
+        if self._bytes > _BYTES_MAX:
             self._evict()
 
     def end(self, key: Key, now: float) -> bytes:
@@ -149,15 +154,21 @@ class Tails:
         self._sent = []
 
     def _evict(self) -> None:
-        """Forgets an ended attempt that the leader has received, or shortens the largest tail."""
-        for key in self._ended:
+        """Forgets ended attempts that the leader has received, and then shortens the largest tails."""
+        # An eviction visits all tails, so it frees more than one write needs.
+        goal = _BYTES_MAX - _BYTES_MAX // 16
+        for key in list(self._ended):
+            if self._bytes <= goal:
+                return
             if not any(tail.unsent() for tail in self._attempts[key].values()):
                 self._forget(key)
-                return
-        tails = (tail for channels in self._attempts.values() for tail in channels.values())
-        largest = max(tails, key=lambda tail: len(tail.data))
-        # A large step makes this search rare.
-        self._trim(largest, len(largest.data) // 2)
+        tails = [tail for channels in self._attempts.values() for tail in channels.values()]
+        bytes_max = max((len(tail.data) for tail in tails), default=0)
+        while self._bytes > goal:
+            bytes_max = bytes_max * 7 // 8
+            for tail in tails:
+                if len(tail.data) > bytes_max and self._bytes > goal:
+                    self._trim(tail, bytes_max)
 
     def _forget(self, key: Key) -> None:
         del self._ended[key]

@@ -51,6 +51,8 @@ class Work:
         self._purge_at = _PURGE_JOBS_MIN
         # The first bytes of a character, for each standard stream whose last write has split one.
         self._incomplete: dict[object, bytes] = {}
+        self.is_mid_line = False
+        """True if the live log does not end with a line break."""
 
     def complete_text(self, stream: object, data: bytes) -> bytes:
         """Returns the valid UTF-8 that a write to `stream` completes. Invalid bytes become U+FFFD."""
