@@ -20,7 +20,7 @@ use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 use tokio::time;
 
-pub use self::stoppable::run_until;
+pub use self::stoppable::{Limits, run_until};
 use crate::huge_pages;
 
 /// Number of bytes that are kept from the end of a program's output.

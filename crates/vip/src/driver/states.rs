@@ -75,7 +75,7 @@ impl Driver {
             let held = local.places.iter().map(|(_, address)| *address);
             let addresses: Vec<_> = held.filter(|address| !local.is_staged(address.addr())).collect();
             let hooks = RetriedHooks::new(wanted().cloned().collect(), may_run);
-            hooks.start(&mut self.hooks, service, &addresses, &self.options);
+            hooks.start(&mut self.hooks, service, &addresses, &self.options, &self.guard.handle());
             local.retried_hooks = Some(hooks);
             self.dirty = true;
         }

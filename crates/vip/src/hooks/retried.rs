@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use addresses::program;
+use addresses::guard;
+use addresses::program::{self, Limits};
 use clock::{Instant, SharedClock};
 use ipnet::IpNet;
 use lifecycle::Mutex;
@@ -53,10 +54,12 @@ impl RetriedHooks {
         service: &ServiceName,
         addresses: &[IpNet],
         options: &Options,
+        guard: &guard::Handle,
     ) {
         for (hook, progress) in self.hooks.iter().filter(|_| self.may_run) {
             let retry = Retry {
                 clock: Arc::clone(&options.clock),
+                guard: guard.clone(),
                 until: self.until.subscribe(),
                 progress: Arc::clone(progress),
                 changed: Arc::clone(&runner.idle),
@@ -90,6 +93,7 @@ impl RetriedHooks {
 #[derive(Clone, Debug)]
 pub(super) struct Retry {
     clock: SharedClock,
+    guard: guard::Handle,
     until: watch::Receiver<Instant>,
     progress: Progress,
     /// Wakes the driver, which publishes the progress.
@@ -101,7 +105,7 @@ impl Retry {
     pub(super) async fn until_success(&self, service: &ServiceName, run: &Run) {
         let mut pause = PAUSE_MIN;
         while self.await_permission().await {
-            let Some(result) = self.attempt(run).await else { continue };
+            let Some(result) = self.attempt(service, run).await else { continue };
             *self.progress.lock() =
                 result.as_ref().err().map(|error| format!("has not succeeded yet: it {error}"));
             self.changed.notify_one();
@@ -115,7 +119,7 @@ impl Retry {
 
     /// Runs the hook once, and waits until its processes are gone. Returns `None` if the permission ended
     /// first.
-    async fn attempt(&self, run: &Run) -> Option<Result<(), String>> {
+    async fn attempt(&self, service: &ServiceName, run: &Run) -> Option<Result<(), String>> {
         let account = tokio::select! {
             biased;
             () = self.await_revocation() => return None,
@@ -126,9 +130,9 @@ impl Retry {
             Err(error) => return Some(Err(error)),
         };
         let stop = Box::pin(self.await_revocation());
+        let limits = Limits { timeout: run.timeout, guard: &self.guard, service };
         let result =
-            program::run_until(account.as_ref(), &run.argv, &run.env(), &run.withheld, run.timeout, stop)
-                .await?;
+            program::run_until(account.as_ref(), &run.argv, &run.env(), &run.withheld, limits, stop).await?;
         Some(result.map_err(|error| error.to_string()))
     }
 

@@ -18,6 +18,9 @@
 //! The guard is the second of three safety nets, after the daemon's own timer and before the addresses' lifetime in the kernel.
 //! An address may therefore be added while no guard runs. The daemon logs that, and starts another guard.
 //!
+//! The guard also kills a service's retried hook, which could otherwise reclaim the addresses from a cloud
+//! provider while the daemon hangs.
+//!
 //! **Invariant:** the guard only removes addresses that the daemon named before adding them, by interface and address.
 //!
 //! **Invariant:** the daemon never waits for a guard that hangs or is gone: it sends the latest state, not a queue of commands.
@@ -39,6 +42,7 @@ use std::time::Duration;
 use clock::Instant;
 use ipnet::IpNet;
 use lifecycle::{Mutex, StallDetector};
+use nix::unistd::Pid;
 use proto::vip::ServiceName;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -169,7 +173,8 @@ impl Handle {
         until: Instant,
     ) -> impl Future<Output = Result<(), Unguarded>> + Send + use<> {
         let seq = self.0.change(|holds| {
-            holds.insert(service.clone(), Hold { addresses, until });
+            let hook_group = holds.get(service).and_then(|hold| hold.hook_group);
+            holds.insert(service.clone(), Hold { addresses, until, hook_group });
         });
         let shared = Arc::clone(&self.0);
         async move { shared.acknowledged(seq).await }
@@ -192,9 +197,37 @@ impl Handle {
         });
     }
 
+    /// Makes the guard kill `group` when it removes the service's addresses, until the result is dropped.
+    pub(crate) fn watch_hook<'a>(&'a self, service: &'a ServiceName, group: Pid) -> WatchedHook<'a> {
+        self.0.change(|holds| {
+            if let Some(hold) = holds.get_mut(service) {
+                hold.hook_group = Some(group);
+            }
+        });
+        WatchedHook { shared: &self.0, service, group }
+    }
+
     /// Returns a receiver of the guard process's state. A guard that died shows as [`Status::Down`].
     pub fn status(&self) -> watch::Receiver<Status> {
         self.0.status.subscribe()
+    }
+}
+
+/// The registration of a running hook with the guard.
+#[derive(Debug)]
+pub(crate) struct WatchedHook<'a> {
+    shared: &'a Shared,
+    service: &'a ServiceName,
+    group: Pid,
+}
+
+impl Drop for WatchedHook<'_> {
+    fn drop(&mut self) {
+        self.shared.change(|holds| {
+            if let Some(hold) = holds.get_mut(self.service) {
+                hold.hook_group.take_if(|group| *group == self.group);
+            }
+        });
     }
 }
 
@@ -219,6 +252,7 @@ struct Table {
 struct Hold {
     addresses: Vec<(u32, IpNet)>,
     until: Instant,
+    hook_group: Option<Pid>,
 }
 
 impl Shared {
@@ -256,6 +290,7 @@ impl Table {
             service: service.clone(),
             until_ns: hold.until.as_nanos(),
             addresses: hold.addresses.clone(),
+            hook_group: hold.hook_group.map(Pid::as_raw),
         };
         self.holds.iter().map(held).collect()
     }

@@ -1,6 +1,5 @@
 //! The guard's own process: a single thread with one `poll` loop.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -11,8 +10,8 @@ use clock::{Alarm, BootClock, Clock, Instant};
 use ipnet::IpNet;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
-use nix::sys::signal::SigSet;
-use nix::unistd::{close, setsid};
+use nix::sys::signal::{SigSet, Signal, killpg};
+use nix::unistd::{Pid, close, setsid};
 use proto::vip::ServiceName;
 
 use super::wire::{Held, LINE_BYTES_MAX, Order, Response, line};
@@ -146,6 +145,11 @@ impl Process {
         for lapsed in self.table.take_due(BootClock.now()) {
             self.remove_one(lapsed);
         }
+        for (service, group) in self.table.lapsed_hooks.drain(..) {
+            if killpg(group, Signal::SIGKILL).is_ok() {
+                report(&format!("vip-guard: killed the take hook of service {service}"));
+            }
+        }
     }
 
     /// Removes all expired addresses, retrying until each is gone or has used up its attempts.
@@ -216,8 +220,10 @@ fn report(text: &str) {
 /// Addresses that the guard watches, and those that it has to remove.
 #[derive(Default)]
 struct Table {
-    held: BTreeMap<ServiceName, (Instant, Vec<(u32, IpNet)>)>,
+    held: Vec<Held>,
     lapsed: Vec<Lapsed>,
+    /// Process groups of the hooks that the guard has to kill.
+    lapsed_hooks: Vec<(ServiceName, Pid)>,
 }
 
 /// Address that the guard has to remove, with the reason and the number of attempts.
@@ -234,10 +240,8 @@ impl Table {
     /// Replaces the watched addresses. An address that is in the new list is no longer removed, because the daemon has a new
     /// lease for it.
     fn replace(&mut self, holds: Vec<Held>) {
-        let row = |held: Held| (held.service, (Instant::from_nanos(held.until_ns), held.addresses));
-        self.held = holds.into_iter().map(row).collect();
-        let held = &self.held;
-        self.lapsed.retain(|lapsed| !held.values().any(|(_, addresses)| addresses.contains(&lapsed.address)));
+        self.lapsed.retain(|lapsed| !holds.iter().any(|held| held.addresses.contains(&lapsed.address)));
+        self.held = holds;
     }
 
     fn lapse(&mut self, now: Instant) {
@@ -249,13 +253,15 @@ impl Table {
     }
 
     fn lapse_if(&mut self, why: &'static str, at: Instant, over: impl Fn(Instant) -> bool) {
-        for (service, (until, addresses)) in &mut self.held {
-            if over(*until) {
-                let lapsed = |address| Lapsed { service: service.clone(), address, why, tries: 0, at };
-                self.lapsed.extend(addresses.drain(..).map(lapsed));
+        let expired = self.held.extract_if(.., |held| over(Instant::from_nanos(held.until_ns)));
+        for Held { service, addresses, hook_group, .. } in expired {
+            let lapsed = |address| Lapsed { service: service.clone(), address, why, tries: 0, at };
+            self.lapsed.extend(addresses.into_iter().map(lapsed));
+            // The IDs 0 and 1 would select the guard's own group and all processes.
+            if let Some(group @ 2..) = hook_group {
+                self.lapsed_hooks.push((service, Pid::from_raw(group)));
             }
         }
-        self.held.retain(|_, (_, addresses)| !addresses.is_empty());
     }
 
     fn take_due(&mut self, now: Instant) -> Vec<Lapsed> {
@@ -269,7 +275,7 @@ impl Table {
     }
 
     fn next(&self) -> Option<Instant> {
-        self.held.values().map(|(until, _)| *until).chain(self.retry_at()).min()
+        self.held.iter().map(|held| Instant::from_nanos(held.until_ns)).chain(self.retry_at()).min()
     }
 }
 
@@ -279,7 +285,7 @@ mod tests {
 
     fn held(service: &str, until_ns: u64, addresses: &[&str]) -> Held {
         let addresses = addresses.iter().map(|address| (3, address.parse().unwrap())).collect();
-        Held { service: service.parse().unwrap(), until_ns, addresses }
+        Held { service: service.parse().unwrap(), until_ns, addresses, hook_group: None }
     }
 
     fn due(table: &mut Table, now: u64) -> Vec<String> {

@@ -36,6 +36,9 @@ pub(super) struct Held {
     pub(super) until_ns: u64,
     /// Addresses that the guard watches, each with the index of its interface.
     pub(super) addresses: Vec<(u32, IpNet)>,
+    /// Process group of a hook that the guard kills when it removes the addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) hook_group: Option<i32>,
 }
 
 /// Message from the guard process to the daemon.

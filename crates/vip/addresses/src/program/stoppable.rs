@@ -1,19 +1,32 @@
 //! Runs a program that must not outlive a condition or this process.
 
 use std::io;
-use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use proto::vip::ServiceName;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use super::{Account, Group, RunError, Tail, outcome, read_until_exit, spawn, start};
-use crate::huge_pages;
+use crate::{guard, huge_pages};
 
-/// Like [`run_hook`](super::run_hook), but also kills the process group when `stop` completes or this process
-/// dies. Returns `None` in the first case. After a kill or a failure, returns only once the group is gone.
+/// The limits of a program that may run only while this machine has a service's addresses.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits<'a> {
+    /// The time after which the program is killed.
+    pub timeout: Duration,
+    /// The guard, which kills the program if this process hangs until the service's lease expires.
+    pub guard: &'a guard::Handle,
+    /// The service to which the program belongs.
+    pub service: &'a ServiceName,
+}
+
+/// Like [`run_hook`](super::run_hook), but also kills the process group when `stop` completes, or when this
+/// process dies or hangs. Returns `None` in the first case. After a kill or a failure, returns only once the
+/// group is gone.
 ///
 /// # Cancel safety
 /// The process group is killed.
@@ -22,8 +35,8 @@ pub async fn run_until(
     argv: &[String],
     env: &[(&str, &str)],
     withheld: &[String],
-    within: Duration,
-    mut stop: Pin<Box<dyn Future<Output = ()> + Send + '_>>,
+    Limits { timeout, guard, service }: Limits<'_>,
+    mut stop: BoxFuture<'_, ()>,
 ) -> Option<Result<(), RunError>> {
     if stop.as_mut().now_or_never().is_some() {
         return None;
@@ -32,6 +45,7 @@ pub async fn run_until(
         Ok(started) => started,
         Err(error) => return Some(Err(RunError::Start(error))),
     };
+    let watched = group.leader.map(|leader| guard.watch_hook(service, leader));
     let mut monitor = start_monitor(&group)
         .inspect_err(
             |error| tracing::warn!(%error, "cannot start /bin/sh; a hook may outlive a crash of taskd"),
@@ -44,10 +58,11 @@ pub async fn run_until(
         biased;
         () = stop => None,
         status = read_until_exit(&mut group, &mut output, &mut tail) => Some(outcome(status, &tail)),
-        () = sleep(within) => Some(Err(RunError::TimedOut { timeout: within, last_line: tail.last_line() })),
+        () = sleep(timeout) => Some(Err(RunError::TimedOut { timeout, last_line: tail.last_line() })),
     };
     if matches!(result, Some(Ok(()))) {
         // The program may have started a service, which stays.
+        drop(watched);
         if let Some(monitor) = &mut monitor {
             drop(monitor.kill().await);
         }
@@ -56,8 +71,10 @@ pub async fn run_until(
     group.kill();
     // If the program has exited, the monitor kills its remaining children.
     drop(lifeline);
+    // The group's ID can be reused once its processes are reaped.
+    drop(watched);
     if let Some(monitor) = &mut monitor {
-        drop(tokio::time::timeout(within, monitor.wait()).await);
+        drop(tokio::time::timeout(timeout, monitor.wait()).await);
     }
     group.gone().await;
     result

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use addresses::guard::{Guard, GuardProgram, Handle, Status};
 use addresses::net::Backend;
 use addresses::net::netlink::Netlink;
+use addresses::program::{Limits, run_until};
 use clock::{BootClock, Clock};
 use ipnet::IpNet;
 use lifecycle::StallDetector;
@@ -301,4 +302,37 @@ fn a_dry_run_says_what_it_would_do_and_removes_nothing() {
         FOREIGN[0]
     );
     assert_eq!((said, there(&FOREIGN)), (expected, 2));
+}
+
+/// Runs `script` as a hook of `service`. The daemon's side never stops it, as if the daemon hung.
+async fn run_hook(guard: &Handle, service: &str, script: &str) -> Result<(), String> {
+    let argv = ["sh", "-c", script].map(str::to_owned);
+    let limits = Limits { timeout: SOON, guard, service: &service.parse().unwrap() };
+    let result = run_until(None, &argv, &[], &[], limits, Box::pin(std::future::pending())).await;
+    result.unwrap().map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn a_running_hook_is_killed_when_the_lease_ends() {
+    let guard = Guard::start(Some(program()), true, &StallDetector::default());
+    let handle = guard.handle();
+    let dir = tempfile::tempdir().unwrap();
+    let later = BootClock.now() + Duration::from_secs(3_600);
+    let addresses = vec![(1, "192.0.2.1/32".parse().unwrap())];
+    for service in ["finished", "running"] {
+        hold(&handle, service, addresses.clone(), later).await;
+    }
+    let pid_file = dir.path().join("pid");
+    run_hook(&handle, "finished", &format!("sleep 60 & echo $! >{}", pid_file.display())).await.unwrap();
+    let started = Pid::from_raw(std::fs::read_to_string(pid_file).unwrap().trim().parse().unwrap());
+    let expire = async {
+        // A new list of addresses must not make the guard forget the hook.
+        hold(&handle, "finished", addresses.clone(), BootClock.now()).await;
+        hold(&handle, "running", addresses.clone(), BootClock.now()).await;
+    };
+    let (result, ()) = tokio::join!(biased; run_hook(&handle, "running", "exec sleep 1000"), expire);
+    assert_eq!(result.unwrap_err(), "terminated with signal: 9 (SIGKILL)");
+    assert!(!gone(started), "a process that a successful hook has started must stay");
+    kill(started, Signal::SIGKILL).unwrap();
+    guard.finish(SOON).await;
 }
