@@ -10,6 +10,7 @@ use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::TcpStream;
 
@@ -63,6 +64,10 @@ async fn connect(address: SocketAddr) -> io::Result<PortState> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
     socket.set_tcp_quickack(false)?;
     socket.set_linger(Some(Duration::ZERO))?;
+    if address.is_ipv6() {
+        // Otherwise, the error queue receives only the ICMP messages of IPv4.
+        setsockopt(&socket, sockopt::Ipv6RecvErr, &true)?;
+    }
     match socket.connect(&address.into()) {
         Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
         _ => {}
@@ -73,7 +78,8 @@ async fn connect(address: SocketAddr) -> io::Result<PortState> {
     // "Port unreachable", the default of most firewalls, has the same error code as a reset. Since Linux 5.8,
     // the socket's error queue has the ICMP message.
     let queued = SockRef::from(&stream).recv_with_flags(&mut [MaybeUninit::uninit()], libc::MSG_ERRQUEUE);
-    Ok(if queued.is_ok() { PortState::Rejected } else { state_after(&error) })
+    let is_prohibited = error.kind() == ErrorKind::PermissionDenied;
+    Ok(if queued.is_ok() || is_prohibited { PortState::Rejected } else { state_after(&error) })
 }
 
 fn state_after(error: &io::Error) -> PortState {
@@ -88,6 +94,9 @@ fn state_after(error: &io::Error) -> PortState {
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
+    use std::process::Command;
+
+    use nix::sched::{CloneFlags, unshare};
 
     use super::*;
 
@@ -105,6 +114,27 @@ mod tests {
         assert!(accepted < PROBES / 2, "{accepted}");
         drop(listener);
         assert_eq!(probe_port(address).await, PortState::Refused);
+    }
+
+    #[tokio::test]
+    async fn a_firewall_that_rejects_is_detected_in_both_families() {
+        let Some(_) = harness::program_or_skip("ip").and(harness::program_or_skip("nft")) else { return };
+        if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
+            return harness::skip(&format!("a network namespace needs root: {error}"));
+        }
+        let rules = "add table inet f; add chain inet f input { type filter hook input priority 0; }; \
+                     add rule inet f input tcp dport 2 reject; \
+                     add rule inet f input tcp dport 3 reject with icmpx admin-prohibited";
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        assert!(Command::new("nft").arg(rules).status().unwrap().success());
+        for host in ["127.0.0.1", "[::1]"] {
+            for (port, expected) in
+                [(1, PortState::Refused), (2, PortState::Rejected), (3, PortState::Rejected)]
+            {
+                let address = format!("{host}:{port}").parse().unwrap();
+                assert_eq!(probe_port(address).await, expected, "{address}");
+            }
+        }
     }
 
     #[test]

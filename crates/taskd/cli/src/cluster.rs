@@ -8,7 +8,7 @@ use proto::failsafe::FailsafeStatus;
 use proto::level::UpgradeFinished;
 use proto::status::{ClusterStatus, CoordinationStatus, Health, MemberStatus};
 
-use super::args::{ClusterStatusArgs, FinishUpgradeArgs, HandoverArgs, PriorityArgs};
+use super::args::{ClusterStatusArgs, Common, FinishUpgradeArgs, HandoverArgs, PriorityArgs};
 use super::failure::Failure;
 use super::output::{Output, Tone, bytes, clean, date, fields, json, span, span_cell, table};
 use crate::exit::Exit;
@@ -16,9 +16,13 @@ use crate::exit::Exit;
 /// The pause between two checks of `cluster status --wait`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The time for which `--redundant --wait` must pass while a server's connections are unchecked. A node
+/// that has just joined probes them within this time.
+const UNCHECKED_WAIT: Duration = Duration::from_secs(5);
+
 pub(super) async fn status(
     client: &Client,
-    output: Output,
+    common: &Common,
     args: &ClusterStatusArgs,
 ) -> Result<Exit, Failure> {
     let missing_redundancy =
@@ -26,19 +30,36 @@ pub(super) async fn status(
     let passes =
         |status: &ClusterStatus| status.health == Health::Healthy && missing_redundancy(status).is_none();
     let started = Instant::now();
+    let mut last_failure = started;
+    let mut response = client.status().await;
     let status = loop {
-        let status = client.status().await.map(|it| if args.nodes { diagnosis::nodes_only(it) } else { it });
+        let status = response.map(|it| if args.nodes { diagnosis::nodes_only(it) } else { it });
+        let passed = status.as_ref().ok().filter(|status| passes(status));
+        if passed.is_none() {
+            last_failure = Instant::now();
+        }
+        let is_final = passed.is_some_and(|status| {
+            !args.redundant || !has_unchecked_paths(status) || last_failure.elapsed() >= UNCHECKED_WAIT
+        });
         let remaining = args.wait.unwrap_or_default().saturating_sub(started.elapsed());
-        if remaining.is_zero() || status.as_ref().is_ok_and(passes) {
+        if remaining.is_zero() || is_final {
             break status?;
         }
         tokio::time::sleep(remaining.min(CHECK_INTERVAL)).await;
+        // The local node's socket is found only once the node has started.
+        let client = crate::new_client(common).await?;
+        response = client.status().await;
+        client.close().await;
     };
-    output.either(|| json(&status), || describe(&status))?;
+    Output::from(common.output).either(|| json(&status), || describe(&status))?;
     if let Some(reason) = missing_redundancy(&status) {
         return Err(Failure::new(Exit::Unhealthy, format!("the cluster is not redundant: {reason}")));
     }
     Ok(if passes(&status) { Exit::Ok } else { Exit::Unhealthy })
+}
+
+fn has_unchecked_paths(status: &ClusterStatus) -> bool {
+    status.coordination.ensemble.iter().flat_map(|it| &it.servers).any(|server| server.unchecked.is_some())
 }
 
 fn describe(status: &ClusterStatus) -> String {

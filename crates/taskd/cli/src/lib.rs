@@ -142,7 +142,7 @@ pub fn main() -> Exit {
             ScheduleCommand::Backfill(args) => backfill::main(client, output, args).await,
         }),
         Command::Cluster(args) => on_client(&args.common, async |client, output| match &args.command {
-            ClusterCommand::Status(args) => cluster::status(client, output, args).await,
+            ClusterCommand::Status(status) => cluster::status(client, &args.common, status).await,
             ClusterCommand::Handover(args) => cluster::handover(client, output, args).await,
             ClusterCommand::Priority(args) => cluster::priority(client, output, args).await,
             ClusterCommand::FinishUpgrade(args) => cluster::finish_upgrade(client, output, args).await,
@@ -251,11 +251,7 @@ fn on_client(
     action: impl AsyncFnOnce(&Client, Output) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
     on_runtime(async || {
-        let addresses = match &common.addr {
-            Some(addresses) => addresses.clone(),
-            None => Addresses::of_this_machine().await,
-        };
-        let client = client::certificate::client(addresses)?;
+        let client = new_client(common).await?;
         let done = match action(&client, common.output.into()).await {
             Err(failure) => Err(Box::pin(archive::explain_missing(&client, failure)).await),
             done => done,
@@ -263,6 +259,15 @@ fn on_client(
         client.close().await;
         done
     })
+}
+
+/// Creates a client for the addresses of `--addr`, or else for the current address of the local node.
+async fn new_client(common: &Common) -> Result<Client, Failure> {
+    let addresses = match &common.addr {
+        Some(addresses) => addresses.clone(),
+        None => Addresses::of_this_machine().await,
+    };
+    Ok(client::certificate::client(addresses)?)
 }
 
 /// Runs `action` on the calling thread.

@@ -6,20 +6,12 @@ use crate::finding::Finding;
 use crate::input::{Service, StatusInput};
 use crate::members::UNREACHABLE;
 use crate::paths::machine;
-use crate::phrases::{apart, clock_of};
+use crate::phrases::{CLOCK_MAJORITY, apart, clock_of, reference_clock};
 use crate::suggestion::Suggestion;
 
 /// The maximum spread of the nodes' clock offsets, in milliseconds, at which a common offset is attributed to
 /// the coordination service's clock.
 const CLOCKS_ALIKE_MS: u64 = 5_000;
-
-/// The name of the reference if it is a majority of the nodes' clocks.
-const MAJORITY: &str = "the clocks of most nodes";
-
-/// Names the clock with which the nodes' clocks are compared, such as "ZooKeeper's".
-pub(crate) fn reference(service: &Service) -> String {
-    if service.has_clock_majority { MAJORITY.to_owned() } else { format!("{}'s", clock_of(service)) }
-}
 
 /// Reports the clocks that differ from the reference. If that is the coordination service's clock and all
 /// nodes have the same offset, reports the service's clock instead.
@@ -39,7 +31,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         let lead =
             if responders().count() > 1 { ", so it becomes leader only if no other node can" } else { "" };
         Finding::new(
-            format!("{node}'s clock is {}{lead}", apart(*off_ms, &reference(&input.service))),
+            format!("{node}'s clock is {}{lead}", apart(*off_ms, &reference_clock(&input.service))),
             Suggestion::typed_on(node, "chronyc makestep", |step| {
                 format!(
                     "on {node}: check clock synchronization with timedatectl, and correct the clock with \
@@ -48,7 +40,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
             }),
         )
     };
-    let service = input.service.clock_off_ms.map(|off_ms| of_service(&input.service, off_ms, MAJORITY));
+    let service = input.service.clock_off_ms.map(|off_ms| of_service(&input.service, off_ms, CLOCK_MAJORITY));
     off.iter().map(problem).chain(service).collect()
 }
 

@@ -4,7 +4,7 @@ use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatu
 
 use crate::input::StatusInput;
 use crate::message::{MemberNote, MemberRole, about, reported_by, sessionless_nodes};
-use crate::phrases::apart;
+use crate::phrases::{apart, reference_clock};
 
 /// The phase shown for a member that does not respond.
 pub(crate) const UNREACHABLE: &str = "unreachable";
@@ -139,7 +139,7 @@ pub fn merge_response(
 /// Completes the members' roles and notes after all responses have arrived.
 pub(crate) fn finish(input: &mut StatusInput) {
     let serving = input.serving.clone();
-    let reference = crate::clocks::reference(&input.service);
+    let reference = reference_clock(&input.service);
     for member in &mut input.members {
         let excluded = input.excluded.iter().find(|excluded| excluded.address == member.address);
         let kind = member.condition.as_ref().map(|condition| condition.kind);

@@ -20,6 +20,14 @@ pub(crate) const fn clock_of(service: &Service) -> &'static str {
     if service.embedded { "the keeper" } else { name(service) }
 }
 
+/// The name of the reference if it is a majority of the nodes' clocks.
+pub(crate) const CLOCK_MAJORITY: &str = "the clocks of most nodes";
+
+/// Names the clock with which the nodes' clocks are compared, such as "ZooKeeper's".
+pub(crate) fn reference_clock(service: &Service) -> String {
+    if service.has_clock_majority { CLOCK_MAJORITY.to_owned() } else { format!("{}'s", clock_of(service)) }
+}
+
 /// Formats a number of past events: "its last term" or, for example, "its last 3 terms".
 fn times(count: u32, what: &str) -> String {
     if count == 1 { format!("its last {what}") } else { format!("its last {count} {what}s") }

@@ -86,6 +86,13 @@ async fn look_up(host: String) -> Vec<IpAddr> {
     addresses
 }
 
+/// Returns the IPv4 addresses of a host if it has any, because Java prefers them, and otherwise all.
+pub(super) fn preferred_family(mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+    let has_ipv4 = addresses.iter().any(IpAddr::is_ipv4);
+    addresses.retain(|address| address.is_ipv4() == has_ipv4);
+    addresses
+}
+
 /// The addresses of servers that each node has reported as those of its machine.
 pub(super) type Reported = BTreeMap<NodeId, (Incarnation, Vec<IpAddr>)>;
 

@@ -11,12 +11,14 @@ use std::time::Duration;
 use client::net::Peers;
 use ensemble::{PortState, probe_port};
 use futures::future::join_all;
+use proto::NodeId;
 use proto::ensemble::{BlockedPath, EnsembleServer, EnsembleStatus, PortProbe, PortVerdict};
 use proto::level::Feature;
-use quorum::View;
+use quorum::{Member, View};
 use tokio::time::{Instant, timeout};
 
 use super::Monitor;
+use super::addresses::preferred_family;
 use super::survey::SERVERS_MAX;
 
 /// The timeout of a request to a node, which covers a name lookup and a probe.
@@ -117,7 +119,8 @@ impl Monitor {
     /// Probes ports from this machine.
     pub(crate) async fn probe_ports(&self, ports: &[PortProbe]) -> Vec<PortVerdict> {
         let probe = async |target: &PortProbe| {
-            let addresses = self.0.surveyor.resolver.resolve(&target.host).await;
+            // ZooKeeper does not fall back to IPv6, so an open port there would hide a blocked path.
+            let addresses = preferred_family(self.0.surveyor.resolver.resolve(&target.host).await);
             let probes = addresses.into_iter().map(|ip| probe_port(SocketAddr::new(ip, target.port)));
             let mut states = join_all(probes.take(ADDRESSES_MAX)).await;
             states.retain(|state| *state != PortState::Unknown);
@@ -173,9 +176,7 @@ impl Monitor {
         if probes.is_empty() || server.nodes.contains(&view.node) {
             return Ok(self.probe_ports(&probes).await);
         }
-        let local = view.members.iter().filter(|member| server.nodes.contains(&member.node));
-        let newest = local.max_by_key(|member| (member.level, member.sequence));
-        let member = newest.ok_or("no node is running there")?;
+        let member = prober(&view.members, &server.nodes).ok_or("no node is running there")?;
         if !Feature::QuorumPortProbes.is_available_at(member.level) {
             return Err("the node there runs an older release");
         }
@@ -188,9 +189,36 @@ impl Monitor {
     }
 }
 
+/// Returns the member with the newest release among `nodes`.
+fn prober<'a>(members: &'a [Member], nodes: &[NodeId]) -> Option<&'a Member> {
+    // After a rollback, the node's former session still lists the newer release at the same address.
+    let current = |node: &NodeId| members.iter().filter(|it| it.node == *node).max_by_key(|it| it.sequence);
+    nodes.iter().filter_map(current).max_by_key(|member| (member.level, member.sequence))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_former_session_of_a_node_is_not_asked_to_probe() {
+        let member = |sequence, node: &str, level| Member {
+            sequence,
+            path: String::new(),
+            node: node.parse().unwrap(),
+            incarnation: proto::Incarnation::from_u128(sequence.into()),
+            address: String::new(),
+            labels: BTreeMap::new(),
+            version: String::new(),
+            level,
+            credentials: None,
+            tls: None,
+        };
+        let members = [member(1, "a", 7), member(2, "b", 7), member(3, "a", 6)];
+        let nodes = ["a", "b"].map(|node| node.parse().unwrap());
+        let chosen = |nodes| prober(&members, nodes).map(|member| member.sequence);
+        assert_eq!([chosen(&nodes[..1]), chosen(&nodes), chosen(&[])], [Some(3), Some(2), None]);
+    }
 
     #[test]
     fn only_a_lasting_failure_is_reported_as_blocked() {

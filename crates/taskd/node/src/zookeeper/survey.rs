@@ -13,7 +13,7 @@ use proto::ensemble::{EnsembleServer, EnsembleStatus, PortProbe, ServerHealth};
 use proto::status::ServerState;
 use tokio::time::Instant;
 
-use super::addresses::Resolver;
+use super::addresses::{Resolver, preferred_family};
 use super::paths::{Path, Plan};
 use super::probe::{Probe, Response, Timeouts};
 
@@ -130,9 +130,8 @@ impl Surveyor {
     async fn endpoints(&self) -> Vec<(Server, &str)> {
         let resolved = join_all(self.configured.iter().map(|it| self.resolver.resolve(&it.host))).await;
         let mut endpoints: Vec<(Server, &str)> = Vec::new();
-        for (server, mut addresses) in self.configured.iter().zip(resolved) {
-            let has_ipv4 = addresses.iter().any(IpAddr::is_ipv4);
-            addresses.retain(|address| address.is_ipv4() == has_ipv4);
+        for (server, addresses) in self.configured.iter().zip(resolved) {
+            let addresses = preferred_family(addresses);
             let hosts = match addresses.len() {
                 0 | 1 => vec![server.host.clone()],
                 _ => addresses.iter().map(ToString::to_string).collect(),

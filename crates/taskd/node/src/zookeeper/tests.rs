@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use client::net::{Acceptor, Duplex, Network};
 use futures::future::BoxFuture;
+use proto::ensemble::{PortProbe, PortVerdict};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
@@ -67,6 +68,24 @@ fn summary(status: &EnsembleStatus) -> String {
     let server = |it: &EnsembleServer| format!("{}{} ", it.health, if it.votes { "" } else { "*" });
     let tolerated = status.tolerated_failures.map_or("?".to_owned(), |count| count.to_string());
     status.servers.iter().map(server).collect::<String>() + &tolerated
+}
+
+#[tokio::test]
+async fn an_open_ipv6_port_does_not_hide_a_closed_ipv4_port() {
+    let Ok(listener) = std::net::TcpListener::bind("[::1]:0") else { return harness::skip("no IPv6") };
+    let port = listener.local_addr().unwrap().port();
+    let monitor = Monitor(Arc::new(Inner {
+        surveyor: Surveyor::new(Probe { network: Arc::new(Servers::default()), tls: None }, Vec::new()),
+        term: Mutex::default(),
+        local_servers: Mutex::default(),
+        turn: Semaphore::new(1),
+    }));
+    for (addresses, is_open) in [("::1", true), ("127.0.0.77 ::1", false)] {
+        monitor.0.surveyor.resolver.store("zk", addresses.split(' ').map(|it| it.parse().unwrap()).collect());
+        let verdicts =
+            monitor.probe_ports(&[PortProbe { host: "zk".into(), port, is_listening: true }]).await;
+        assert_eq!(verdicts == [PortVerdict::Open], is_open, "{addresses}: {verdicts:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
