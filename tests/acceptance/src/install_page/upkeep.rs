@@ -96,8 +96,8 @@ fn update_java(operator: &Operator) -> Result<()> {
 
 /// Checks that `cluster update` gives a hosts file to a server that has none.
 fn repair_names(operator: &Operator) -> Result<()> {
-    let undo = "cd /etc/taskd-zookeeper && systemctl disable --now taskd-zookeeper-hosts && rm hosts refresh-hosts \
-        && sed -i 's/-Djdk[^ ]* //' environment && systemctl restart taskd-zookeeper";
+    let undo = "cd /etc/taskd-zookeeper && systemctl disable --now taskd-zookeeper-hosts && rm hosts \
+        refresh-hosts && sed -i 's/-Djdk[^ ]* //' environment && systemctl restart taskd-zookeeper";
     operator.run(1, undo)?;
     update(operator, true)?;
     operator.run(1, "pgrep -u taskd-zookeeper -af java | grep jdk.net.hosts.file").map(drop)
@@ -117,7 +117,7 @@ fn move_name(operator: &Operator) -> Result<()> {
     operator.show(1, VERIFY)?;
     operator.run(1, "systemctl stop taskd-zookeeper")?;
     operator.run(2, "systemctl restart taskd-zookeeper")?;
-    println!("n{} leads ZooKeeper", ensemble::leader(operator, &[2, 3])?);
+    eventually(|| operator.runs_a_task(3))?;
     set_address(operator, 13, 3)
 }
 
