@@ -17,8 +17,8 @@
 //!
 //! **Invariant:** a plan is computed without I/O from the machine's state, so any command can be repeated.
 //!
-//! **Invariant:** the machine is observed again after every wait, and before a vote is granted or a service is
-//! restarted.
+//! **Invariant:** the machine is observed again after every wait, and before a vote is granted or a service
+//! is restarted.
 //!
 //! **Invariant:** a server with an empty disk votes only while the cluster is being created.
 //!

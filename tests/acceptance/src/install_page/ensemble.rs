@@ -45,8 +45,8 @@ pub(super) fn leader(operator: &Operator, servers: &[u8]) -> Result<u8> {
     })
 }
 
-/// Checks that every port on the network requires a certificate or a token, and that the quorum ports reject a
-/// client's certificate. n1 must have the CA.
+/// Checks that every port on the network requires a certificate or a token, and that the quorum ports reject
+/// a client's certificate. n1 must have the CA.
 pub(super) fn is_secure(operator: &Operator, servers: &[u8], https: Https) -> Result<()> {
     operator.run(1, "cd /run && taskd cert client probe")?;
     let leader = leader(operator, servers)?;

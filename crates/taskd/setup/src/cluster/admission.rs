@@ -40,8 +40,8 @@ pub(super) fn decide(survey: &Survey, own: usize, founder: Option<usize>) -> Res
     Ok(Admission::Synchronize { predecessor: compare_lists(survey, own)? })
 }
 
-/// Fails if a serving server has the ID of another, or disagrees with the list about any entry but `own`. Returns
-/// its host for that entry, if it differs.
+/// Fails if a serving server has the ID of another, or disagrees with the list about any entry but `own`.
+/// Returns its host for that entry, if it differs.
 pub(super) fn compare_lists(survey: &Survey, own: usize) -> Result<Option<String>, Error> {
     let wanted = survey.servers.members().hosts();
     let mut predecessor = None;
@@ -62,8 +62,9 @@ pub(super) fn compare_lists(survey: &Survey, own: usize) -> Result<Option<String
             survey.responses[index].conf.as_ref().filter(|conf| usize::from(conf.id) != index + 1)
         {
             return Err(Error::Failed(format!(
-                "{name} runs with the server ID {} instead of {}, so two servers would have one ID. If its disk \
-                 is a copy, replace that machine; see /usr/share/doc/taskd-node/guides/replace-a-machine.md",
+                "{name} runs with the server ID {} instead of {}, so two servers would have one ID. If its \
+                 disk is a copy, replace that machine; see \
+                 /usr/share/doc/taskd-node/guides/replace-a-machine.md",
                 conf.id,
                 index + 1
             )));

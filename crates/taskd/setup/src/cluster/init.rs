@@ -132,8 +132,8 @@ impl Observation for Observed {
                 settings.enable_https(None)?;
             }
         } else if *https && settings.https_port().is_none() {
-            let message = "other machines have already joined without HTTPS: run `taskd cluster update --https` \
-                 on each machine";
+            let message = "other machines have already joined without HTTPS: run `taskd cluster update \
+                 --https` on each machine";
             return Err(Error::Usage(message.to_owned()));
         }
         if let Some(location) = location {

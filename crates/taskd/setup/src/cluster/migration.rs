@@ -106,7 +106,8 @@ impl State {
         Ok(state)
     }
 
-    /// Fails if the migration to the archive of `target` would fail later. Returns a note on a postponed check.
+    /// Fails if the migration to the archive of `target` would fail later. Returns a note on a postponed
+    /// check.
     pub(super) fn check(
         &self,
         facts: &Facts,
@@ -141,8 +142,8 @@ impl State {
         }
     }
 
-    /// Plans to stop the node, move its data, and store the new `settings`. With `protects_values`, the migration
-    /// fails if tasks still need large values after the pause.
+    /// Plans to stop the node, move its data, and store the new `settings`. With `protects_values`, the
+    /// migration fails if tasks still need large values after the pause.
     pub(super) fn plan(
         &self,
         plan: &mut Plan,

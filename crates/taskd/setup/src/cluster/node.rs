@@ -76,7 +76,8 @@ pub(super) async fn await_member(host: &Host, config: &Config) -> Result<(), Err
     host.wait(async || attempt().await.map_err(with_hint)).await
 }
 
-/// Reschedules the attempts of the powered-off node `name`, and removes it from the roster and the known nodes.
+/// Reschedules the attempts of the powered-off node `name`, and removes it from the roster and the known
+/// nodes.
 pub(super) async fn remove(host: &Host, config: &Config, name: &NodeId) -> Result<(), Error> {
     let unless_gone =
         |error: CallError| if error.kind() == Some(ApiErrorKind::NotFound) { Ok(()) } else { Err(error) };

@@ -23,8 +23,8 @@ pub(super) struct Path {
     pub(super) verdict: PortVerdict,
 }
 
-/// Probes both directions between this machine, at `own`, and each server that responds. The other machine's node
-/// probes the paths to this one. A server that joins later checks its own paths.
+/// Probes both directions between this machine, at `own`, and each server that responds. The other machine's
+/// node probes the paths to this one. A server that joins later checks its own paths.
 pub(super) async fn probe(survey: &Survey, own: usize, peers: &Peers) -> Vec<Path> {
     let machines = survey.servers.machines();
     let me = &machines[own];

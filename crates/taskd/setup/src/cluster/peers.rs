@@ -87,8 +87,8 @@ impl Reports {
                 Ok(State::Member | State::Disconnected) => return Ok(false),
                 _ if *address != founder.node_address() => continue,
                 Ok(State::Absent(reason)) if !is_migrating => Err(Error::Failed(format!(
-                    "cannot confirm that the cluster is new ({reason}). If it is, repeat `taskd cluster init` \
-                     on {}, and copy the new join file. Otherwise, start the other machines",
+                    "cannot confirm that the cluster is new ({reason}). If it is, repeat `taskd cluster \
+                     init` on {}, and copy the new join file. Otherwise, start the other machines",
                     founder.name
                 ))),
                 state => state.clone().map(|_| true),

@@ -102,8 +102,8 @@ impl Plan {
         self
     }
 
-    /// Returns the number of steps that may be applied before the machine is observed again. It is zero if the
-    /// first step is blocked.
+    /// Returns the number of steps that may be applied before the machine is observed again. It is zero if
+    /// the first step is blocked.
     pub(super) fn valid_steps(&self) -> usize {
         let is_stale = |index: usize| {
             let step = &self.steps[index];

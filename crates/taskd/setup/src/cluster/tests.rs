@@ -83,8 +83,8 @@ fn member(index: usize) -> Facts {
     Facts { servers: Some(servers), bundle: Some(String::new()), node: Service::Current, ..facts }
 }
 
-/// A change of an observation, the completed steps, and the patterns that the plan must match in order. A pattern
-/// that begins with `!` must not occur at all.
+/// A change of an observation, the completed steps, and the patterns that the plan must match in order. A
+/// pattern that begins with `!` must not occur at all.
 type Row<'a, T> = (fn(&mut T), &'a [Stage], &'a [&'a str]);
 
 /// Renders the plan with one line per action, and with `observe` wherever it becomes stale.

@@ -18,8 +18,8 @@ fn has_unit(args: &Options) -> bool {
     args.dir.is_none() && service::has_systemd()
 }
 
-/// Extends the `planned` files, and returns true if the server uses a hosts file. An existing server gets one only
-/// with `--replace`, because it must restart.
+/// Extends the `planned` files, and returns true if the server uses a hosts file. An existing server gets one
+/// only with `--replace`, because it must restart.
 pub(super) fn plan(args: &Options, members: &Members, planned: &mut Vec<Planned>) -> Result<bool, Error> {
     let conf = directory(args);
     let Some(environment) = planned.iter_mut().find(|file| file.path.ends_with("environment")) else {
