@@ -93,6 +93,8 @@ pub struct Tracker {
     writing: BTreeSet<AttemptId>,
     followed: BTreeMap<TaskId, Followed>,
     followed_runs: BTreeSet<TaskId>,
+    /// The steps that were last reported as unfinished, each with the followed runs that await its outcome.
+    awaited_steps: BTreeMap<TaskId, BTreeSet<TaskId>>,
     expiries: BTreeSet<(Instant, TaskId)>,
     scanning: VecDeque<TaskId>,
     updates: Vec<Update>,
@@ -106,6 +108,7 @@ impl Tracker {
             writing: BTreeSet::new(),
             followed: BTreeMap::new(),
             followed_runs: BTreeSet::new(),
+            awaited_steps: BTreeMap::new(),
             expiries: BTreeSet::new(),
             scanning: VecDeque::new(),
             updates: Vec::new(),
@@ -215,6 +218,9 @@ impl Tracker {
     fn unfollow(&mut self, id: TaskId) {
         if let Some(followed) = self.followed.remove(&id) {
             self.followed_runs.remove(&id);
+            if self.followed_runs.is_empty() {
+                self.awaited_steps.clear();
+            }
             self.expiries.remove(&(followed.until, id));
             self.updates.push(Update(Change::Unfollowed(id)));
         }
@@ -247,9 +253,13 @@ impl Tracker {
                 budget -= 1;
                 if task.run.is_some() {
                     unscanned.push((task.id(), 0));
-                } else if task.runs_handler() {
-                    let step = Some(Step::of(&task, timing)).filter(Step::is_relevant);
-                    self.updates.extend(step.map(|step| Update(Change::Step { root, step })));
+                } else if task.runs_handler()
+                    && let Some(step) = Some(Step::of(&task, timing)).filter(Step::is_relevant)
+                {
+                    if step.outcome.is_none() {
+                        self.awaited_steps.entry(task.id()).or_default().insert(root);
+                    }
+                    self.updates.push(Update(Change::Step { root, step }));
                 }
             }
             if let Some(next) = steps.peek() {
@@ -273,10 +283,8 @@ impl Tracker {
         for id in db.changed() {
             self.observe_attempts(db, id, timing);
             self.observe_root(db, id, timing);
-            if !self.followed_runs.is_empty()
-                && let Some(task) = db.get(id)
-            {
-                self.observe_step(db, task, timing);
+            if !self.followed_runs.is_empty() {
+                self.observe_step(db, id, timing);
             }
         }
     }
@@ -305,11 +313,19 @@ impl Tracker {
         }
     }
 
-    fn observe_step(&mut self, db: &Database, task: &Task, timing: Timing) {
-        if task.runs_handler() && task.attempt_count > 0 {
+    fn observe_step(&mut self, db: &Database, id: TaskId, timing: Timing) {
+        let mut unreported = self.awaited_steps.remove(&id).unwrap_or_default();
+        if let Some(task) = db.get(id).filter(|task| task.runs_handler() && task.attempt_count > 0) {
             for root in db.ancestors(task).map(Task::id).filter(|run| self.followed_runs.contains(run)) {
-                self.updates.push(Update(Change::Step { root, step: Step::of(task, timing) }));
+                let step = Step::of(task, timing);
+                if step.outcome.is_none() {
+                    self.awaited_steps.entry(id).or_default().insert(root);
+                }
+                unreported.remove(&root);
+                self.updates.push(Update(Change::Step { root, step }));
             }
         }
+        // The step or its parent was purged in the commit of its outcome. The readers begin a new scan.
+        unreported.into_iter().for_each(|root| self.unfollow(root));
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::output::{CHANNEL_BYTES_MAX, EventKind};
 use proto::task::TaskState;
+use task_store::Transition;
 
 use super::world::{Follower, SUCCESS, World, describe, failure};
 use crate::Reader;
@@ -99,6 +100,32 @@ fn purged_steps_are_a_gap_only_if_they_had_unread_text() {
         world.fail_over();
         world.run_step(run, "b", "y");
         assert_eq!(follower.read(&mut world), expected);
+    }
+}
+
+#[test]
+fn a_step_that_is_purged_in_the_commit_of_its_outcome_is_not_awaited() {
+    for is_followed_first in [false, true] {
+        let mut world = World::new();
+        let run = world.workflow(None);
+        let child = world.workflow(Some(run));
+        let mut follower = Follower::of(run);
+        if is_followed_first {
+            follower.read(&mut world);
+        }
+        let attempt = world.run_step(child, "a", "x");
+        assert_eq!(follower.read(&mut world), "a#1 a:x");
+        let ms = world.now().wall_ms - 1;
+        world.db.note_output(attempt, proto::output::sizes(0, 2).unwrap());
+        world.db.change(attempt.task, |task| {
+            task.transition(Transition::Finish(TaskState::Succeeded, ms));
+            task.end_attempt(attempt.number, SUCCESS, ms);
+        });
+        world.db.change(child, |task| task.finish(TaskState::Succeeded, ms));
+        world.db.restart(run, "[]", None);
+        assert_eq!(world.purge().len(), 2);
+        world.finish(run, TaskState::Succeeded);
+        assert_eq!(follower.read(&mut world), "? end=succeeded");
     }
 }
 
