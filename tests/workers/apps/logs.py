@@ -3,7 +3,7 @@
 import time
 from pathlib import Path
 
-from taskd_worker import App
+from taskd_worker import App, Flow
 
 app = App("logs", edition="0.7")
 
@@ -25,7 +25,7 @@ def say(turn: int) -> None:
 
 
 @app.workflow
-def turns(flow, turn: int = 0) -> None:
+def turns(flow: Flow, turn: int = 0) -> None:
     """Restarts after each of its first steps, which all have one name."""
     flow.run("say", say.step(turn))
     if turn < 3:
