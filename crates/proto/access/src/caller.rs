@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use nix::unistd::{Gid, Group, Uid, geteuid, getgrouplist};
 
-use crate::OVERFLOW_USER;
+use crate::{OVERFLOW_USER, SsoUser};
 
 /// The identity of a connection's peer, as far as it is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,10 @@ pub enum Caller {
     /// A caller on any machine that authenticated with a certificate for these lowercase DNS names. The first is its display
     /// name.
     Certificate(Vec<String>),
+    /// A user whom the proxy in the access rules has authenticated.
+    Sso(SsoUser),
+    /// The sender of a verified delivery to the webhook of this name. It matches no entry of the rules.
+    Webhook(String),
 }
 
 /// A user of this machine with its groups.
@@ -99,6 +103,8 @@ impl fmt::Display for Caller {
             Self::Elsewhere(address) => write!(f, "machine:{address}"),
             Self::Unknown => f.write_str("unknown"),
             Self::Token(name) => write!(f, "token:{name}"),
+            Self::Webhook(name) => write!(f, "webhook:{name}"),
+            Self::Sso(user) => write!(f, "sso:{}", user.name),
             Self::Certificate(names) => {
                 write!(f, "cert:{}", names.first().map_or("without a name", String::as_str))
             }

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use crate::Caller;
+use crate::{Caller, sso};
 
 /// User, group, certificate or token that an access rule names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
@@ -22,10 +22,19 @@ pub enum Principal {
     /// A bearer token with this name: `token:ci`.
     #[strum(to_string = "token:{0}")]
     Token(String),
+    /// Every user of the proxy: `sso:*`.
+    #[strum(to_string = "sso:*")]
+    AnySso,
+    /// A user of the proxy: `sso:ada@example.org`.
+    #[strum(to_string = "sso:{0}")]
+    Sso(String),
+    /// The members of a group that the proxy reports: `sso-group:ops`.
+    #[strum(to_string = "sso-group:{0}")]
+    SsoGroup(String),
 }
 
 /// Kinds of principals, as they are written before the colon.
-const KINDS: [&str; 4] = ["user", "group", "cert", "token"];
+const KINDS: [&str; 6] = ["user", "group", "cert", "token", "sso", "sso-group"];
 
 /// An error in parsing a principal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +50,15 @@ impl Principal {
             Caller::Certificate(names) => {
                 return matches!(self, Self::Certificate(entry) if names.contains(entry));
             }
-            Caller::Elsewhere(_) | Caller::Unknown => return false,
+            Caller::Sso(user) => {
+                return match self {
+                    Self::AnySso => true,
+                    Self::Sso(name) => user.name == *name,
+                    Self::SsoGroup(name) => user.groups.contains(name),
+                    _ => false,
+                };
+            }
+            Caller::Elsewhere(_) | Caller::Unknown | Caller::Webhook(_) => return false,
         };
         match self {
             Self::Everybody => true,
@@ -49,8 +66,13 @@ impl Principal {
             Self::Group(name) => {
                 user.group_names.contains(name) || user.groups.iter().any(|group| is_number(name, *group))
             }
-            Self::Certificate(_) | Self::Token(_) => false,
+            _ => false,
         }
+    }
+
+    /// Returns true if this entry names users of the proxy.
+    pub(crate) const fn is_sso(&self) -> bool {
+        matches!(self, Self::AnySso | Self::Sso(_) | Self::SsoGroup(_))
     }
 }
 
@@ -71,8 +93,20 @@ impl FromStr for Principal {
         if !KINDS.contains(&kind.as_str()) {
             return match text::nearest(&kind, KINDS.into_iter()).filter(|_| is_usable) {
                 Some(meant) => wrong(&format!("unknown kind; did you mean \"{meant}:{name}\"?")),
-                None => wrong("unknown kind; expected user, group, cert or token"),
+                None => wrong("unknown kind; expected user, group, cert, token, sso or sso-group"),
             };
+        }
+        match (kind.as_str(), name) {
+            ("sso", "*") => return Ok(Self::AnySso),
+            ("sso", _) => {
+                let why = "expected \"sso:*\", or a name of up to 128 bytes without commas, colons, \
+                           asterisks and control characters";
+                return sso::user_name(name).map_or_else(|| wrong(why), |name| Ok(Self::Sso(name)));
+            }
+            ("sso-group", "*") => return wrong("a group cannot be a wildcard; use \"sso:*\""),
+            ("sso-group", _) if sso::is_group_name(name) => return Ok(Self::SsoGroup(name.to_owned())),
+            ("sso-group", _) => return wrong("expected a name without commas and control characters"),
+            _ => {}
         }
         if !is_usable {
             return wrong(
@@ -88,7 +122,7 @@ impl FromStr for Principal {
             return wrong("use a separate entry for each name");
         }
         if name == "*" && kind != "user" {
-            return wrong("the wildcard is only supported in \"user:*\"");
+            return wrong("the wildcard is only supported in \"user:*\" and \"sso:*\"");
         }
         let name = name.to_owned();
         Ok(match kind.as_str() {

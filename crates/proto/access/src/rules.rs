@@ -10,7 +10,7 @@ use toml::de::DeTable;
 
 use crate::token::{self, BadToken, Secret};
 use crate::values::{Slip, Table, principals, tables, unknown_key};
-use crate::{Caller, Grants, OVERFLOW_USER, Principal, Role};
+use crate::{Caller, Grants, OVERFLOW_USER, Principal, Proxy, Role, Webhooks};
 
 /// Upper bound on the size of the file, in bytes. Enough for 10,000 entries.
 const BYTES_MAX: usize = 1 << 20;
@@ -18,7 +18,20 @@ const BYTES_MAX: usize = 1 << 20;
 /// Upper bound on an error message, in bytes. Messages quote values of any length.
 const MESSAGE_BYTES_MAX: usize = 1_000;
 
-const KEYS: [&str; 8] = ["operator", "submitter", "reader", "denied", "token", "user", "group", "cert"];
+const KEYS: [&str; 12] = [
+    "operator",
+    "submitter",
+    "reader",
+    "denied",
+    "token",
+    "user",
+    "group",
+    "cert",
+    "proxy",
+    "sso",
+    "sso-group",
+    "webhook",
+];
 
 /// Access rules: the role and the grants of each caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +42,8 @@ pub struct Rules {
     denied: BTreeSet<Principal>,
     tokens: BTreeMap<String, Vec<Secret>>,
     grants: BTreeMap<Principal, Grants>,
+    proxy: Option<Proxy>,
+    webhooks: Webhooks,
 }
 
 /// An error in the text of the access rules.
@@ -114,7 +129,9 @@ impl Rules {
                 "submitter" => rules.submitter = principals("submitter", value).map_err(wrong)?,
                 "reader" => rules.reader = principals("reader", value).map_err(wrong)?,
                 "denied" => rules.denied = principals("denied", value).map_err(wrong)?,
-                kind @ ("token" | "user" | "group" | "cert") => {
+                "webhook" => rules.webhooks = Webhooks::parse(at, value).map_err(wrong)?,
+                "proxy" => rules.proxy = Some(Proxy::parse(at, value).map_err(wrong)?),
+                kind @ ("token" | "user" | "group" | "cert" | "sso" | "sso-group") => {
                     for Table { name, token, grants } in tables(kind, at, value).map_err(wrong)? {
                         rules.tokens.extend(token.map(|token| (name, token)));
                         if let Some((principal, grants)) = grants {
@@ -167,7 +184,56 @@ impl Rules {
                 ));
             }
         }
+        self.check_proxy()
+    }
+
+    /// Checks that the proxy can supply the identities that the rules name, and has no rights of its own.
+    fn check_proxy(&self) -> Result<(), String> {
+        let roles = [&self.operator, &self.submitter, &self.reader, &self.denied].into_iter().flatten();
+        let mut entries = roles.chain(self.grants.keys()).filter(|entry| entry.is_sso());
+        let Some(Proxy { token, groups_header, .. }) = &self.proxy else {
+            return entries.next().map_or(Ok(()), |entry| {
+                Err(format!("\"{entry}\" needs an authenticating proxy; add a [proxy] table"))
+            });
+        };
+        if groups_header.is_none()
+            && let Some(entry) = entries.find(|entry| matches!(entry, Principal::SsoGroup(_)))
+        {
+            return Err(format!("\"{entry}\" would match no user; set groups_header in [proxy]"));
+        }
+        if !self.tokens.contains_key(token) {
+            return Err(format!(
+                "the proxy's token {token:?} is not defined; create it with taskd token new"
+            ));
+        }
+        if self.names(&Caller::Token(token.clone())) {
+            return Err(format!(
+                "the proxy's token {token:?} cannot have a role or a grant; assign them to its users, \
+                 such as \"sso-group:ops\""
+            ));
+        }
         Ok(())
+    }
+
+    /// Returns the authenticating proxy, if the rules have one.
+    pub const fn proxy(&self) -> Option<&Proxy> {
+        self.proxy.as_ref()
+    }
+
+    /// Returns the proxy if `caller` has presented its token, and that token is not denied.
+    pub fn proxy_of(&self, caller: &Caller) -> Option<&Proxy> {
+        let has_token = |proxy: &&Proxy| matches!(caller, Caller::Token(name) if *name == proxy.token);
+        self.proxy().filter(has_token).filter(|_| !self.denies(caller))
+    }
+
+    /// Returns the incoming webhooks.
+    pub const fn webhooks(&self) -> &Webhooks {
+        &self.webhooks
+    }
+
+    /// Returns the incoming webhooks, so that their secrets can be [read](Webhooks::read_secrets).
+    pub const fn webhooks_mut(&mut self) -> &mut Webhooks {
+        &mut self.webhooks
     }
 
     /// Returns the role of `caller`. A `denied` entry overrides all other entries.
@@ -197,7 +263,7 @@ impl Rules {
         let by_name = |entry: &Principal| match entry {
             Principal::User(name) => name.parse::<u32>().is_err(),
             Principal::Group(_) => true,
-            Principal::Everybody | Principal::Certificate(_) | Principal::Token(_) => false,
+            _ => false,
         };
         let may_be_denied =
             matches!(caller, Caller::User(user) if !user.complete) && self.denied.iter().any(by_name);
@@ -286,6 +352,12 @@ impl Rules {
                 hash.update(format!("{key} {jobs}\n"));
             }
         }
+        if let Some(Proxy { token, user_header, groups_header, logout_url }) = &self.proxy {
+            let [groups_header, logout_url] =
+                [groups_header, logout_url].map(|it| it.as_deref().unwrap_or(""));
+            hash.update(format!("proxy {token} {user_header} {groups_header} {logout_url}\n"));
+        }
+        self.webhooks.lines().for_each(|line| hash.update(line));
         text::hex(&hash.finalize()[..6])
     }
 }

@@ -8,6 +8,8 @@ use jiff::{Timestamp, ToSpan as _};
 use sha2::{Digest, Sha256};
 use text::hex;
 
+use crate::BadIdentity;
+
 /// The prefix of every token, which makes tokens recognizable to users and secret scanners.
 const PREFIX: &str = "taskd_";
 
@@ -36,6 +38,9 @@ pub enum BadToken {
         /// The expiry date, as written in the file.
         expired: String,
     },
+    /// The token is that of the proxy, and the request identifies no user.
+    #[error(transparent)]
+    Identity(#[from] BadIdentity),
 }
 
 impl Secret {

@@ -24,7 +24,7 @@ pub(crate) fn principals(key: &str, value: &Spanned<DeValue<'_>>) -> Result<BTre
 }
 
 /// Returns the items of a list, or the value itself if it is not a list.
-fn list<'a, 'i>(value: &'a Spanned<DeValue<'i>>) -> &'a [Spanned<DeValue<'i>>] {
+pub(crate) fn list<'a, 'i>(value: &'a Spanned<DeValue<'i>>) -> &'a [Spanned<DeValue<'i>>] {
     match value.get_ref() {
         DeValue::Array(items) => items,
         _ => std::slice::from_ref(value),
@@ -90,7 +90,7 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
     Ok(table)
 }
 
-fn text(key: &str, value: &Spanned<DeValue<'_>>) -> Result<String, Slip> {
+pub(crate) fn text(key: &str, value: &Spanned<DeValue<'_>>) -> Result<String, Slip> {
     match value.get_ref() {
         DeValue::String(text) => Ok(text.to_string()),
         DeValue::Datetime(date) => Ok(date.to_string()),

@@ -43,6 +43,7 @@ fn rows() -> Vec<Row> {
         ("command", "true", r#"["true"]"#, task(), &[r#""argv": ["true"]"#]),
         ("env", "A=b=c", r#"{"A": "b=c"}"#, command().env("A", "b=c").into(), &[]),
         ("secret", "A=db", r#"{"A": "db"}"#, command().secret("A", "db").into(), &[r#""secrets": {"A": "db"}"#]),
+        ("env_file", "app.env", r#"["app.env"]"#, command().env_file("app.env").into(), &[]),
         ("cwd", "/srv", r#""/srv""#, command().cwd("/srv").into(), &[]),
         ("stdin", "yes\n", r#""yes\n""#, command().stdin("yes\n").into(), &[]),
         ("user", "backup", r#""backup""#, command().user("backup").into(), &[]),
@@ -89,6 +90,9 @@ fn rows() -> Vec<Row> {
         ("debounce", "9s", r#""9s""#, task().unique("k").debounce(seconds(9)), &[]),
         ("debounce_max", "1m", r#""1m""#, task().unique("k").debounce(seconds(9)).debounce_max(seconds(60)), &[]),
         ("no_retry_on", "78,-1", "[78, -1]", task().no_retry_on(78).no_retry_on(-1), &[r#""rules": {"permanent_exit_codes": [78, -1]}"#]),
+        ("poll_timeout", "1m", r#""1m""#, task().poll_timeout(seconds(60)), &[]),
+        ("poll_interval", "9s", r#""9s""#, task().poll_timeout(seconds(60)).poll_interval(seconds(9)), &[]),
+        ("poll_on", "1,255", "[1, 255]", task().poll_timeout(seconds(60)).poll_on(1).poll_on(255), &[]),
         ("require", "a=b|c", r#"["a=b|c"]"#, task().require(term("a=b|c")), &[r#""rules": {"placing": {"require": ["a=b|c"]}}"#]),
         ("prefer", "!a", r#"["!a"]"#, task().prefer(term("!a")), &[r#""rules": {"placing": {"prefer": ["!a"]}}"#]),
         ("avoid", "a=b", r#"["a=b"]"#, task().prefer(term("a!=b")), &[]),
@@ -142,6 +146,10 @@ async fn every_option_gives_the_same_task_in_every_format() {
             "stop_on_failure" => {
                 (vec![&*flag, "--all-nodes", "--", "true"], r#", "all_nodes": true, "command": ["true"]"#)
             }
+            "poll_interval" | "poll_on" => (
+                vec![&*flag, argument, "--poll-timeout=1m", "--", "true"],
+                r#", "poll_timeout": "1m", "command": ["true"]"#,
+            ),
             "rate_key" => (
                 vec![&*flag, argument, "--rate=5/s", "--", "true"],
                 r#", "rate": "5/s", "command": ["true"]"#,
@@ -296,7 +304,12 @@ impl web::Backend for Node {
         false
     }
 
-    fn enter(&self, _: Option<String>, _: web::Proxied) -> BoxFuture<'_, Result<web::Session, BadToken>> {
+    fn enter(
+        &self,
+        _: Option<String>,
+        _: web::Proxied,
+        _: web::Headers<'_>,
+    ) -> BoxFuture<'_, Result<web::Session, BadToken>> {
         let node = self.clone();
         let api = web::Calls::new(move |_, request| {
             let error = ApiError::new(ApiErrorKind::NoLeader, "recorded");
@@ -313,6 +326,6 @@ impl web::Backend for Node {
             Box::pin(async { Ok(response) })
         });
         let (who, node, permits) = ("user:ada".to_owned(), "n1".to_owned(), Arc::new(self.clone()));
-        Box::pin(async { Ok(web::Session { who, role: Role::Operator, node, api, permits }) })
+        Box::pin(async { Ok(web::Session { who, role: Role::Operator, node, api, permits, sso: None }) })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use access::{Caller, Role, Rules, User};
+use access::{Caller, Role, Rules, SsoUser, User};
 use client::{CallError, Client};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use proto::api::ApiErrorKind;
@@ -47,6 +47,15 @@ pub(crate) fn permits(
             }
             Some(("token", name)) if rules.has_valid_token(name, now_ms) => Caller::Token(name.to_owned()),
             Some(("cert", name)) => Caller::Certificate(vec![name.to_owned()]),
+            Some(("sso", name)) => {
+                let caller = Caller::Sso(SsoUser { name: name.to_owned(), groups: BTreeSet::new() });
+                // Only the proxy knows the user's groups, and any of them can have the right.
+                if rules.proxy().is_some_and(|proxy| proxy.groups_header.is_some()) && !rules.denies(&caller)
+                {
+                    return None;
+                }
+                caller
+            }
             _ => Caller::Unknown,
         };
         let (role, grants) = (rules.role(&caller), rules.grants(&caller));
@@ -119,5 +128,20 @@ mod tests {
         let restricted = |now_ms| permits(&rules, owners(), None, now_ms).into_keys().collect::<Vec<_>>();
         assert_eq!(restricted(0), ["user:deleted-user"]);
         assert_eq!(restricted(60_000), ["token:ci", "user:deleted-user"]);
+    }
+
+    #[test]
+    fn users_of_a_proxy_are_reported_only_if_no_group_can_help() {
+        let restricted = |groups: &str| {
+            let rules = format!(
+                "operator = 'sso:ada'\ndenied = 'sso:eve'\ntoken.nginx.sha256 = '{}'\n\
+                 [proxy]\ntoken = 'nginx'\nuser_header = 'X-User'\n{groups}",
+                "0".repeat(64)
+            );
+            let owners = ["sso:ada", "sso:bob", "sso:eve"].map(str::to_owned).into();
+            permits(&Rules::parse(&rules).unwrap(), owners, None, 0).into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(restricted(""), ["sso:bob", "sso:eve"]);
+        assert_eq!(restricted("groups_header = 'X-Groups'"), ["sso:eve"]);
     }
 }

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use access::{BadToken, Caller, Opener};
+use access::{BadToken, Caller, Opener, Verified};
 use audit::Recorded;
 use client::net::Origin;
 use futures::future::BoxFuture;
+use proto::api::Method;
+use proto::audit::AuditAnswer;
 use tarpc::server::Serve;
 use tokio::sync::OnceCell;
-use web::{Backend, Calls, Check, CheckError, Proxied, ProxyError, Session};
+use web::{Backend, Calls, Check, CheckError, Headers, Proxied, ProxyError, Session, Sso};
 
 use crate::api_server::ApiServer;
 use crate::encryption::Encryption;
@@ -58,6 +60,20 @@ impl HttpConnection {
         };
         Self { node, opener, origin, encrypted, from, proxied, runs_proxy: OnceCell::new() }
     }
+
+    /// Returns the session of an identified caller.
+    fn session(&self, caller: Caller, hop: Hop, sso: Option<Sso>) -> Session {
+        let NodeParts { api, gate, .. } = &self.node;
+        let named = audit::Caller { who: caller.to_string(), from: self.from.clone() };
+        let audit = api.options.audit.clone();
+        let recorded = Recorded::new(api.clone().of(&caller), audit.clone(), named.clone());
+        let guard = Guard::new(recorded, gate.clone(), audit, (caller, named.clone()), false).over(hop);
+        let role = guard.role();
+        let permits = Arc::new(guard.clone());
+        let calls = Calls::new(move |context, request| Box::pin(guard.clone().serve(context, request)));
+        let node = api.options.node.to_string();
+        Session { who: named.who, role, node, api: calls, permits, sso }
+    }
 }
 
 impl Backend for HttpConnection {
@@ -93,13 +109,52 @@ impl Backend for HttpConnection {
         }))
     }
 
-    fn enter(&self, token: Option<String>, proxied: Proxied) -> BoxFuture<'_, Result<Session, BadToken>> {
+    fn enter_webhook<'a>(
+        &self,
+        name: &str,
+        header: &dyn Fn(&str) -> Option<&'a str>,
+        body: &[u8],
+    ) -> Option<(Session, Verified)> {
+        let NodeParts { api, gate, .. } = &self.node;
+        match gate.mode().webhooks().verify(name, header, body, api.options.clock.wall().0) {
+            Ok(verified) => {
+                Some((self.session(Caller::Webhook(name.to_owned()), Hop::Direct, None), verified))
+            }
+            Err(error) => {
+                // All senders share one name, and therefore one limit on recorded denials.
+                api.options.audit.record(audit::Entry {
+                    who: Caller::Unknown.to_string(),
+                    from: self.from.clone(),
+                    call: Method::DeliverWebhook.declaration().name.to_owned(),
+                    on: proto::webhook::is_label(name).then(|| name.to_owned()).into_iter().collect(),
+                    detail: None,
+                    answer: AuditAnswer::Refused,
+                    message: Some(error.to_string()),
+                });
+                None
+            }
+        }
+    }
+
+    fn enter<'a>(
+        &'a self,
+        token: Option<String>,
+        proxied: Proxied,
+        headers: Headers<'a>,
+    ) -> BoxFuture<'a, Result<Session, BadToken>> {
         Box::pin(async move {
             let NodeParts { api, gate, encryption, .. } = &self.node;
             let now_ms = api.options.clock.wall().0;
             let proven = token.as_ref().map(|token| gate.bearer(token, now_ms)).transpose()?.flatten();
+            let mut sso = None;
             let (caller, hop) = match (proven, token) {
-                (Some(caller), Some(secret)) => {
+                (Some(mut caller), Some(secret)) => {
+                    if let Some(proxy) = gate.proxy_of(&caller) {
+                        let user = proxy.user(|name| headers.values(name))?;
+                        let groups = user.groups.iter().cloned().collect();
+                        sso = Some(Sso { groups, logout_url: proxy.logout_url });
+                        caller = Caller::Sso(user);
+                    }
                     (caller, Hop::Token(Bearer { secret, clock: Arc::clone(&api.options.clock) }))
                 }
                 _ => {
@@ -113,14 +168,7 @@ impl Backend for HttpConnection {
                     (caller, hop)
                 }
             };
-            let named = audit::Caller { who: caller.to_string(), from: self.from.clone() };
-            let audit = api.options.audit.clone();
-            let recorded = Recorded::new(api.clone().of(&caller), audit.clone(), named.clone());
-            let guard = Guard::new(recorded, gate.clone(), audit, (caller, named.clone()), false).over(hop);
-            let role = guard.role();
-            let permits = Arc::new(guard.clone());
-            let calls = Calls::new(move |context, request| Box::pin(guard.clone().serve(context, request)));
-            Ok(Session { who: named.who, role, node: api.options.node.to_string(), api: calls, permits })
+            Ok(self.session(caller, hop, sso))
         })
     }
 }

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use access::{BadToken, Grants, Role};
+use access::{BadToken, Grants, Role, Verified};
+use axum::http::{HeaderMap, HeaderValue};
 use futures::future::BoxFuture;
 use proto::api::{ApiError, ApiRequest, ApiResponse, Method};
 use tarpc::ServerError;
@@ -35,9 +36,43 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
+    /// Verifies a delivery to the webhook `name`, and opens that webhook's session. `header` returns the value
+    /// of a header. The reason for a rejection is only recorded, so that it cannot reach the sender.
+    fn enter_webhook<'a>(
+        &self,
+        _name: &str,
+        _header: &dyn Fn(&str) -> Option<&'a str>,
+        _body: &[u8],
+    ) -> Option<(Session, Verified)> {
+        None
+    }
+
     /// Opens a session with the rights of `token`, or else of the user that opened the connection. A forwarded request never has
-    /// that user's identity.
-    fn enter(&self, token: Option<String>, proxied: Proxied) -> BoxFuture<'_, Result<Session, BadToken>>;
+    /// that user's identity. With the token of an authenticating proxy, `headers` name the user.
+    fn enter<'a>(
+        &'a self,
+        token: Option<String>,
+        proxied: Proxied,
+        headers: Headers<'a>,
+    ) -> BoxFuture<'a, Result<Session, BadToken>>;
+}
+
+/// The request headers in which an authenticating proxy can name a user. Empty by default.
+#[derive(Clone, Copy, Default)]
+pub struct Headers<'a>(pub(crate) Option<&'a HeaderMap>);
+
+impl<'a> Headers<'a> {
+    /// Returns all values of a header.
+    pub fn values(self, name: &str) -> Vec<&'a [u8]> {
+        self.0.into_iter().flat_map(|headers| headers.get_all(name)).map(HeaderValue::as_bytes).collect()
+    }
+}
+
+/// Omits the values, which include credentials.
+impl fmt::Debug for Headers<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Headers")
+    }
 }
 
 /// A health check for load balancers, supervisors and orchestrators.
@@ -67,6 +102,18 @@ pub struct Session {
     pub api: Calls,
     /// The authorization check that runs before a request body is read.
     pub permits: Arc<dyn Permits>,
+    /// Set if a proxy has authenticated the caller.
+    pub sso: Option<Sso>,
+}
+
+/// The session of a user whom a proxy has authenticated.
+#[derive(Clone, Debug, Default, serde::Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Sso {
+    /// The groups that the proxy has reported.
+    pub groups: Vec<String>,
+    /// The address that ends the session. Null if the access rules name none.
+    pub logout_url: Option<String>,
 }
 
 /// Checks a caller's role before the body of its request is read. The call itself is checked again, with its arguments.

@@ -12,7 +12,7 @@ use headers::{Authorization, HeaderMapExt as _};
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Call};
 use tarpc::client::RpcError;
 
-use crate::backend::{Backend, Session};
+use crate::backend::{Backend, Headers, Session};
 use crate::problem::{ApiResult, Problem};
 use crate::proxy::Proxied;
 use crate::server::Site;
@@ -33,8 +33,10 @@ impl Caller {
         if self.0.role >= Role::Reader {
             return Ok(());
         }
+        // An authenticating proxy replaces the token of its client.
+        let token = if self.0.sso.is_some() { "" } else { "send a bearer token, or " };
         let detail = format!(
-            "access denied for {}: send a bearer token, or ask an operator to add you to the access rules",
+            "access denied for {}: {token}ask an operator to add you to the access rules",
             self.0.who
         );
         Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
@@ -74,7 +76,9 @@ impl FromRequestParts<()> for Caller {
             return Ok(known.clone());
         }
         let (backend, token) = (&Site::of(parts)?.backend, token(&parts.headers));
-        let caller = Self(authenticate(&**backend, token, Proxied::of(parts)).await?);
+        // A proxy sends its token in `Authorization`. A token in a cookie comes from a browser.
+        let headers = Headers(bearer(&parts.headers).map(|_| &parts.headers));
+        let caller = Self(authenticate(&**backend, token, Proxied::of(parts), headers).await?);
         parts.extensions.insert(caller.clone());
         Ok(caller)
     }
@@ -88,23 +92,27 @@ pub(crate) async fn authenticate(
     backend: &dyn Backend,
     token: Option<String>,
     proxied: Proxied,
+    headers: Headers<'_>,
 ) -> ApiResult<Session> {
     let checked = backend.check_proxy(proxied, token.is_some()).await;
     checked.map_err(|error| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", error.to_string()))?;
-    Ok(backend.enter(token, proxied).await?)
+    Ok(backend.enter(token, proxied, headers).await?)
 }
 
 /// Returns the bearer token of a request, from its header or cookie. Other authorization schemes are meant for proxies, and are
 /// ignored.
 fn token(headers: &HeaderMap) -> Option<String> {
-    let bearer = headers.typed_get::<Authorization<Bearer>>().map(|bearer| bearer.token().trim().to_owned());
-    bearer.or_else(|| {
+    bearer(headers).or_else(|| {
         // `headers::Cookie` would let an unmatched quote in another application's cookie hide the token.
         let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
         let mut pairs =
             cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
         pairs.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
     })
+}
+
+fn bearer(headers: &HeaderMap) -> Option<String> {
+    headers.typed_get::<Authorization<Bearer>>().map(|bearer| bearer.token().trim().to_owned())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! authorizes like any other call, and the response into JSON.
 //!
 //! **Invariant** no body is read before the caller's role is checked, and a large one only within the node's
-//! [`listener::Budget`] or the limits of `transfers`.
+//! [`listener::Budget`] or the limits of `transfers`. Only a webhook's delivery is read first, within `intake`.
 //!
 //! | module | contents |
 //! |---|---|
@@ -17,6 +17,7 @@
 //! | `slots` | [`Slots`]: the connection limit, and eviction of idle connections |
 //! | `long_polls` | separate connection limits for workers and waiting clients |
 //! | `transfers` | separate limits for uploads and downloads of large values |
+//! | `intake` | separate limits for the deliveries of webhooks, which are read before they are authenticated |
 //! | `activity` | whether a connection is idle, and its timeouts |
 //! | `timeout_stream` | write timeouts and half-closed connections |
 //! | `repoll` | keeps a connection that wakes itself on its thread |
@@ -43,6 +44,7 @@ mod caller;
 pub mod fuzz;
 mod health;
 mod hub;
+mod intake;
 mod long_polls;
 mod metrics;
 mod page;
@@ -59,7 +61,7 @@ mod tests;
 mod timeout_stream;
 mod transfers;
 
-pub use backend::{Backend, Calls, Check, CheckError, Intent, Permits, ResponseFuture, Session};
+pub use backend::{Backend, Calls, Check, CheckError, Headers, Intent, Permits, ResponseFuture, Session, Sso};
 pub use proxy::{Proxied, ProxyError};
 pub use server::{Limits, Server};
 pub use slots::{Slot, Slots};

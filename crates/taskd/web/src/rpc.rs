@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::activity::Poller;
-use crate::backend::{Backend, Session};
+use crate::backend::{Backend, Headers, Session};
 use crate::caller::{Caller, authenticate};
 use crate::problem::{ApiResult, Problem};
 use crate::proxy::Proxied;
@@ -92,7 +92,7 @@ struct Credentials {
 
 impl Credentials {
     async fn enter(&self) -> ApiResult<Session> {
-        authenticate(&*self.backend, Some(self.token.clone()), self.proxied).await
+        authenticate(&*self.backend, Some(self.token.clone()), self.proxied, Headers::default()).await
     }
 }
 

@@ -150,7 +150,12 @@ impl Backend for Node {
         self.encrypted
     }
 
-    fn enter(&self, token: Option<String>, _: crate::Proxied) -> BoxFuture<'_, Result<Session, BadToken>> {
+    fn enter(
+        &self,
+        token: Option<String>,
+        _: crate::Proxied,
+        _: crate::Headers<'_>,
+    ) -> BoxFuture<'_, Result<Session, BadToken>> {
         let (asked, output) = (Arc::clone(&self.asked), self.output.clone());
         let delay = self.delay;
         let calls = Calls::new(move |_, request| {
@@ -190,6 +195,7 @@ impl Backend for Node {
             permits: Arc::new(role),
             node: "n1".to_owned(),
             api: calls,
+            sso: (token.as_deref() == Some("proxy")).then(crate::Sso::default),
         };
         Box::pin(
             async move { if token.as_deref() == Some("bad") { Err(BadToken::Unknown) } else { Ok(session) } },

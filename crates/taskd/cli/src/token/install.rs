@@ -49,7 +49,8 @@ pub(crate) async fn install(
     }
     let name = entry.name();
     let caller = Caller::Token(name.to_owned());
-    if rules.role(&caller) == Role::Denied && rules.grants(&caller) == Grants::default() {
+    let has_rights = rules.role(&caller) > Role::Denied || rules.grants(&caller) != Grants::default();
+    if !has_rights && rules.proxy_of(&caller).is_none() {
         output::eprint_line(&format!(
             "taskd: warning: the token has no rights; assign a role to \"token:{name}\" in {}",
             path.display()

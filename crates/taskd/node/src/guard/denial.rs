@@ -40,9 +40,7 @@ pub(super) fn too_low(
         (Caller::Unknown, _) => {
             "reconnect, and keep the connection open until the response arrives".to_owned()
         }
-        (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, rules))
-            if rules.denies(caller) =>
-        {
+        (_, Mode::File(path, rules)) if rules.denies(caller) => {
             format!("the caller is on the deny list in {}", path.display())
         }
         (Caller::User(user), Mode::File(..)) if user.id == OVERFLOW_USER && least > Role::Reader => {
@@ -53,9 +51,7 @@ pub(super) fn too_low(
                  command as root"
                 .to_owned()
         }
-        (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, _))
-            if need == Need::Work =>
-        {
+        (_, Mode::File(path, _)) if need == Need::Work => {
             format!(
                 "to run a worker, ask an operator for a grant such as work = [\"shop.*\"] in {} on every node",
                 path.display()
@@ -66,11 +62,15 @@ pub(super) fn too_low(
              grant such as submit = [\"shop.*\"]",
             path.display()
         ),
-        (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Mode::File(path, _)) => format!(
+        (Caller::Sso(_), Mode::File(path, _)) => format!(
+            "ask an operator to add \"{who}\" or one of its groups to {least} in {} on every node",
+            path.display()
+        ),
+        (_, Mode::File(path, _)) => format!(
             "ask an operator to run the command, or to add \"{who}\" to {least} in {} on every node",
             path.display()
         ),
-        (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), _) => format!(
+        (_, _) => format!(
             "run the command as {} (sudo), or grant access to other users with access.file",
             gate.operators("or")
         ),
@@ -83,13 +83,13 @@ pub(super) fn too_low(
         (_, Role::Denied) if !grants.is_empty() => {
             format!("{who} has no role, only {grants}")
         }
-        (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Role::Denied) => {
+        (_, Role::Denied) => {
             format!("{who} has no access to this node")
         }
-        (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), Role::Reader) => {
+        (_, Role::Reader) => {
             format!("{who} has read-only access")
         }
-        (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), _) => {
+        (_, _) => {
             format!("{who} can only submit tasks and modify their own tasks")
         }
     };

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use access::{AccessError, BadToken, Caller, Grants, Opener, ProxyUser, Role, Rules, Secret, User};
+use access::{
+    AccessError, BadToken, Caller, Grants, Opener, Proxy, ProxyUser, Role, Rules, Secret, User, Webhooks,
+};
 use client::net::{Origin, Peer};
 use clock::LogLimiter;
 use lifecycle::Mutex;
@@ -69,18 +71,31 @@ struct Facts {
 }
 
 impl Mode {
-    /// Returns the configured mode.
+    /// Returns the configured mode. `task_secrets` is the directory whose files tasks can request.
     ///
     /// # Errors
     /// The access file is missing or invalid.
-    pub(crate) fn of(access: &Access) -> Result<Self, AccessError> {
+    pub(crate) fn of(access: &Access, task_secrets: Option<&Path>) -> Result<Self, AccessError> {
         match &access.file {
             Some(path) => {
-                let rules = Rules::load(path)?;
+                let mut rules = Rules::load(path)?;
+                // One webhook's secret must not prevent a start, or the revocation of a token.
+                for unusable in rules.webhooks_mut().read_secrets(task_secrets) {
+                    tracing::error!("{unusable}");
+                }
                 Ok(Self::File(path.clone(), Box::new(rules)))
             }
             None if access.open == Some(false) => Ok(Self::Private),
             None => Ok(Self::Open),
+        }
+    }
+
+    /// Returns the incoming webhooks, which only a file defines.
+    pub(crate) fn webhooks(&self) -> &Webhooks {
+        static NONE: Webhooks = Webhooks::NONE;
+        match self {
+            Self::Open | Self::Private => &NONE,
+            Self::File(_, rules) => rules.webhooks(),
         }
     }
 }
@@ -191,6 +206,14 @@ impl Gate {
                 secret.check(name, now_ms)?;
                 Ok(Some(Caller::Token(name.to_owned())))
             }
+        }
+    }
+
+    /// Returns the authenticating proxy if `bearer` has presented its token.
+    pub(crate) fn proxy_of(&self, bearer: &Caller) -> Option<Proxy> {
+        match &*self.mode() {
+            Mode::Open | Mode::Private => None,
+            Mode::File(_, rules) => rules.proxy_of(bearer).cloned(),
         }
     }
 

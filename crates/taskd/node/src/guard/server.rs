@@ -54,7 +54,7 @@ struct Connection {
 pub(crate) enum Hop {
     /// The caller opened the connection itself.
     Direct,
-    /// The caller presented this bearer token.
+    /// The caller, or the proxy that has authenticated it, presented this bearer token.
     Token(Bearer),
     /// The connection may come from a proxy, which can forward requests for any client. Proxies often run as root.
     PerhapsProxy,
@@ -206,8 +206,7 @@ where
 /// Returns the owner of the objects that a caller creates, in the syntax of the access rules. `None` if the caller is
 /// unidentified.
 pub(crate) fn owner(caller: &Caller) -> Option<Box<str>> {
-    matches!(caller, Caller::User(_) | Caller::Token(_) | Caller::Certificate(_))
-        .then(|| caller.to_string().into())
+    (!matches!(caller, Caller::Elsewhere(_) | Caller::Unknown)).then(|| caller.to_string().into())
 }
 
 impl<S> Permits for Guard<S>

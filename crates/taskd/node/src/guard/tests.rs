@@ -5,7 +5,7 @@ mod jobs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::{Caller, Role, Rules, User};
+use access::{Caller, Role, Rules, SsoUser, User};
 use audit::{Limits, Writer};
 use clock::{BootClock, ManualClock};
 use proto::api::{ApiRequest, ApiResponse, Via};
@@ -105,6 +105,31 @@ async fn an_open_node_is_not_open_to_strangers_over_https() {
 }
 
 #[tokio::test]
+async fn a_reload_ends_the_open_requests_of_a_proxys_user() {
+    let (secret, sha256) = access::new_token([7; 32]);
+    let rules = format!(
+        "operator = 'sso:ada'\ndenied = []\nproxy = {{ token = 'nginx', user_header = 'X-User' }}\n\
+         token.nginx.sha256 = '{sha256}'\ntoken.other.sha256 = '{}'",
+        "0".repeat(64)
+    );
+    let mode = |rules: &str| Mode::File("rules".into(), Box::new(Rules::parse(rules).unwrap()));
+    let scene = Scene::new(mode(&rules)).await;
+    let ada = Caller::Sso(SsoUser { name: "ada".to_owned(), groups: [].into() });
+    let guard = scene.guard(ada, Hop::Token(Bearer { secret, clock: BootClock::shared() }));
+    assert!(query(&guard, true).await.is_ok());
+    for (old, new, message) in [
+        ("[]", "'sso:ada'", "deny list"),
+        ("[]", "'token:nginx'", "no longer accept this proxy"),
+        ("'nginx'", "'other'", "no longer accept this proxy"),
+        (sha256.as_str(), "1".repeat(64).as_str(), "unknown token"),
+    ] {
+        scene.gate.set(mode(&rules.replace(old, new)));
+        let denial = query(&guard, false).await.unwrap_err();
+        assert!(denial.contains(message), "{denial}");
+    }
+}
+
+#[tokio::test]
 async fn a_token_that_lapses_ends_what_has_begun_with_it() {
     let (secret, sha256) = access::new_token([7; 32]);
     let rules =
@@ -117,4 +142,25 @@ async fn a_token_that_lapses_ends_what_has_begun_with_it() {
     clock.advance(Duration::from_secs(60));
     let refused = query(&guard, false).await.unwrap_err();
     assert!(refused.contains("has expired"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_webhook_can_only_start_its_own_job() {
+    let rules =
+        "operator = 'user:*'\nwebhook.push = { job = 'deploy', scheme = 'github', secret_file = '/s' }";
+    let scene = Scene::new(Mode::File("rules".into(), Box::new(Rules::parse(rules).unwrap()))).await;
+    let guard = scene.guard(Caller::Webhook("push".to_owned()), Hop::Direct);
+    assert!(query(&guard, false).await.unwrap_err().contains("can only start its job"));
+    for (webhook, job, expected) in
+        [("push", "deploy", true), ("push", "wipe", false), ("tag", "deploy", false)]
+    {
+        let delivery = json!({ "webhook": webhook, "body": [] });
+        let request = json!({ "id": TASK, "job": job, "digest": "", "delivery": delivery });
+        let request = ApiRequest::DeliverWebhook {
+            via: Via::Client,
+            request: serde_json::from_value(request).unwrap(),
+        };
+        let response = guard.clone().serve(tarpc::context::current(), request).await.unwrap();
+        assert_eq!(proto::api::failure(&response).is_none(), expected, "{webhook} {job}");
+    }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::route::routes;
 use super::{JsonResponse, Nothing, READ_WITHIN};
+use crate::backend::{Headers, Sso};
 use crate::caller::{COOKIE, Caller};
 use crate::problem::{ApiResult, Problem};
 use crate::read::Body;
@@ -48,6 +49,9 @@ struct Me {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "schema", schema(required = false))]
     view: Vec<String>,
+    /// The caller's session with an authenticating proxy. Omitted for other callers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sso: Option<Sso>,
     /// ID of the responding node.
     node: String,
     /// Cluster ID. Null if it is not known yet or the caller has no read access.
@@ -78,6 +82,7 @@ async fn me(caller: Caller) -> JsonResponse {
         run: grants.run.iter().map(str::to_owned).collect(),
         approve: grants.approve.iter().map(str::to_owned).collect(),
         view: grants.view.iter().map(str::to_owned).collect(),
+        sso: session.sso,
         node: session.node,
         cluster,
         version: env!("CARGO_PKG_VERSION"),
@@ -109,7 +114,7 @@ async fn login(
     if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)) {
         return Err(Problem::invalid("malformed token: create a token with taskd token new"));
     }
-    site.backend.enter(Some(token.to_owned()), crate::Proxied::Unknown).await?;
+    site.backend.enter(Some(token.to_owned()), crate::Proxied::Unknown, Headers::default()).await?;
     cookie(&format!("{COOKIE}={token}"), is_https(&site, &headers))
 }
 

@@ -36,6 +36,18 @@ async fn silent_streams_outlast_the_timeouts_of_proxies() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_event_stream_of_a_proxys_user_ends_so_that_the_proxy_checks_the_session() {
+    let scene = Scene::new();
+    let mut client = scene.send("GET /v1/events\nauthorization: Bearer proxy", "").await;
+    let mut response = String::new();
+    tokio::time::timeout(Duration::from_secs(61), client.read_to_string(&mut response))
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(response.contains(": keep-alive"), "{response}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_incomplete_output_of_a_lost_node_ends() {
     let mut scene = Scene::new();
     scene.node.output =

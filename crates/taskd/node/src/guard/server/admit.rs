@@ -1,10 +1,11 @@
 //! The checks that depend on the arguments of a call.
 
-use access::Role;
+use access::{Caller, Role};
 use proto::api::{
     self, ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Method, Need, Submission, TaskAction,
     Via,
 };
+use proto::backfill::OriginalRun;
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::schedule::{Origin, ScheduleName, ScheduleOrder};
 use proto::search::Viewer;
@@ -36,7 +37,15 @@ where
     ) -> Result<(), ApiError> {
         if let Hop::Token(Bearer { secret, clock }) = &self.connection.hop {
             let known = self.gate.bearer(secret, clock.wall().0);
-            known.map_err(|error| ApiError::forbidden(error.to_string()))?;
+            let bearer = known.map_err(|error| ApiError::forbidden(error.to_string()))?;
+            if matches!(self.connection.caller, Caller::Sso(_))
+                && bearer.is_some_and(|bearer| self.gate.proxy_of(&bearer).is_none())
+            {
+                return Err(ApiError::forbidden("the access rules no longer accept this proxy".to_owned()));
+            }
+        }
+        if let Caller::Webhook(name) = &self.connection.caller {
+            return self.admit_webhook(name, request);
         }
         let needed = api::declaration(request).need;
         match request {
@@ -102,6 +111,17 @@ where
             ApiRequest::Backfill { name, request, .. } if role < Role::Operator => {
                 let stored = self.own_schedule(rights, context, name).await?;
                 authorize::backfill(&self.permit(rights), name, request, &stored)?;
+            }
+            ApiRequest::RepeatRun { name, request, .. } => {
+                if role < Role::Operator {
+                    let stored = self.own_schedule(rights, context, name).await?;
+                    authorize::repeat_run(&self.permit(rights), name, &stored)?;
+                }
+                let TaskView { id, mut spec, .. } = self.visible_task(rights, context, &request.run).await?;
+                let node = spec.labels.remove(proto::placement::NODE_LABEL);
+                request.run = id.to_string();
+                request.original =
+                    spec.origin.map(|origin| OriginalRun { origin: *origin, nominal: spec.nominal, node });
             }
             ApiRequest::Output { id, .. } if role < Role::Operator => {
                 let task = self.visible_task(rights, context, id).await?;
@@ -205,6 +225,17 @@ where
             _ => {}
         }
         Ok(())
+    }
+
+    /// Checks that the webhook `name` only starts its own job, under its own name.
+    fn admit_webhook(&self, name: &str, request: &ApiRequest) -> Result<(), ApiError> {
+        if let ApiRequest::DeliverWebhook { request, .. } = request
+            && request.delivery.webhook == name
+            && self.gate.mode().webhooks().job(name) == Some(request.job.as_str())
+        {
+            return Ok(());
+        }
+        Err(ApiError::forbidden(format!("permission denied: {} can only start its job", self.who())))
     }
 
     /// Returns the principal of the caller's worker sessions. An open node does not authenticate, so there
@@ -319,9 +350,14 @@ where
         run: proto::TaskId,
         spec: &mut TaskSpec,
     ) -> Result<(), ApiError> {
-        let repeated = self.visible_task(rights, context, &run.to_string()).await?.spec;
+        let TaskView { spec: repeated, archived, .. } =
+            self.visible_task(rights, context, &run.to_string()).await?;
         if repeated.rules().job != spec.rules().job {
             return Err(ApiError::new(ApiErrorKind::Invalid, format!("task {run} is not a run of this job")));
+        }
+        if archived && proto::webhook::has_started(&repeated) {
+            let message = format!("the delivery of run {run} is no longer stored; repeat it at its sender");
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         // The caller would have replaced the hidden parameters with their defaults.
         if rights.role < Role::Operator && !self.viewer(rights).reads(&repeated) {
@@ -337,6 +373,7 @@ where
             }
         }
         spec.origin = repeated.origin.map(|origin| Box::new(Origin { backfill: true, ..*origin }));
+        spec.nominal = repeated.nominal;
         Ok(())
     }
 
