@@ -1,4 +1,5 @@
 // Calls the node that served this page. All addresses are relative, so that the page works behind any path.
+import { draw, s } from "./store.js";
 
 const PATIENCE = 20_000;
 const SKEW = 2_000; // clocks that are closer than this count as equal, since the header has whole seconds
@@ -27,15 +28,33 @@ async function ask(path, options, patience) {
   const limits = [signal, patience && AbortSignal.timeout(patience)].filter(Boolean);
   let response;
   try {
-    response = await fetch(`v1/${path}`, { ...rest, signal: AbortSignal.any(limits) });
+    // A redirect to an identity provider would fail like a lost connection.
+    const redirect = s.me?.sso ? "manual" : "follow";
+    response = await fetch(`v1/${path}`, { ...rest, redirect, signal: AbortSignal.any(limits) });
   } catch (error) {
     if (signal?.aborted) throw error;
     throw new Problem(0, { detail: "no response from this node; the request may have been executed, so check the result before retrying" });
   }
   const apart = Date.parse(response.headers.get("Date")) - Date.now();
   if (apart) ahead = Math.abs(apart) > SKEW ? apart : 0;
-  if (!response.ok) throw new Problem(response.status, await response.json().catch(() => ({})));
+  if (!response.ok) throw await rejection(response);
+  if (s.loggedOut) {
+    // Another tab has logged in, possibly as another user.
+    s.loggedOut = false;
+    document.dispatchEvent(new Event("entered"));
+  }
   return response;
+}
+
+/** Returns the error for a failed response, and records whether a proxy has ended the user's session. */
+async function rejection(response) {
+  const problem = (await response.json().catch(() => null)) ?? {};
+  // The node's own rejections have a `kind`.
+  const needsLogin = response.type === "opaqueredirect" || ([401, 403].includes(response.status) && !problem.kind);
+  if (!s.me?.sso || !needsLogin) return new Problem(response.status, problem);
+  s.loggedOut = true;
+  draw();
+  return new Problem(401, { detail: "your session has ended; log in again" });
 }
 
 /** What `path` answers: `get("tasks", { state: "failed" })`. Empty conditions are left out. */

@@ -17,6 +17,7 @@ import { delegated, draw, drawNow, isList, led, painter, s } from "./store.js";
 import { showOutput, task } from "./task.js";
 import { tasks } from "./tasks.js";
 import { areTrendsLive, currentChart, trends } from "./trends.js";
+import { upcoming } from "./upcoming.js";
 import { vip } from "./vip.js";
 import { workers } from "./workers.js";
 import { workflows } from "./workflows.js";
@@ -27,7 +28,7 @@ const REFRESH = 10_000; // what no change names, such as when a node was heard
 const ARCHIVE_REFRESH = 60_000; // reading the archive is expensive, and its content rarely changes
 
 const $ = (id) => document.getElementById(id);
-const views = { tasks, workflows, task, schedule, vip, workers, jobs, job, trends };
+const views = { tasks, workflows, task, schedule, vip, workers, jobs, job, trends, upcoming };
 const DELEGATED_VIEWS = ["jobs", "job", "task"];
 
 painter(() => {
@@ -35,7 +36,7 @@ painter(() => {
   render(status(), $("status"));
   if (s.status || delegated()) render((views[s.view] ?? overview)(), $("main"));
   render(notice(), $("notice"));
-  $("main").className = s.lost ? "stale" : led() ? "" : "leaderless";
+  $("main").className = s.lost || s.loggedOut ? "stale" : led() ? "" : "leaderless";
   showOutput();
   showCharts(currentChart());
   measureGraph();
@@ -136,8 +137,8 @@ reads("status", async () => {
   }
 });
 
-let scope = null; // what the page was started for: the name of a delegated caller, or "" for the whole cluster
-const scopeNow = () => (delegated() ? s.me.who : "");
+let scope = null; // what the page was started for: the name of a delegated caller or of a proxy's user, or ""
+const scopeNow = () => (delegated() || s.me?.sso ? s.me.who : "");
 
 // A reload discards the data and the streams that the new caller must not see.
 reads("me", async () => {
@@ -172,7 +173,8 @@ setInterval(() => {
   draw();
   if ((s.lost && !delegated()) || Date.now() - refreshed < refreshInterval() - 100) return;
   refreshed = Date.now();
-  want(...(s.view === "" ? OVERVIEW : [s.view]));
+  // Another tab can log in at the proxy as another user, or with other groups.
+  want(...(s.view === "" ? OVERVIEW : [s.view]), ...(s.me?.sso ? ["me"] : []));
 }, 1_000);
 
 route();

@@ -23,6 +23,9 @@ const finder = () => (!s.status || delegated() || isList() ? nothing : html`<for
   <input type="search" name="text" placeholder="Find a task" aria-label="Find a task" autocomplete="off" spellcheck="false" />
 </form>`);
 
+/** Returns the caller's name without its kind. An email address would not fit, so its domain is omitted too. */
+const shortName = ({ who, sso }) => who.replace(sso ? /^sso:|(?<=[^:])@.*/g : /^\w+:/, "");
+
 export const top = () => html`
   <a class="name" href="#">taskd</a>
   ${s.me?.cluster ? html`<span class="cluster wide" title=${s.me.cluster}>cluster ${s.me.cluster.slice(0, 8)}</span>` : nothing}
@@ -37,13 +40,15 @@ export const top = () => html`
   ${finder()}
   ${s.status ? html`<span class="wide optional">served by ${s.status.answered_by}</span>` : nothing}
   <time class="wide optional">${clock(now())} ${zone}</time>
-  ${s.me ? html`<button class="quiet who" data-do="login">${s.me.who.replace(/^\w+:/, "")}${delegated() ? nothing : html`<span class="wide"> (${s.me.role})</span>`}</button>` : nothing}
+  ${s.me ? html`<button class="quiet who" data-do="login">${shortName(s.me)}${delegated() ? nothing : html`<span class="wide"> (${s.me.role})</span>`}</button>` : nothing}
   ${delegated() ? nothing : html`<button class="quiet wide" data-do="keys" aria-label="Keyboard shortcuts">?</button>`}`;
 
 /** The sentence, its remedy and the command in it are the cluster's own words; only "no answer" is the page's. */
 export function status() {
+  if (s.loggedOut) return html`<div class="sentence warn">
+    <p id="sentence">${state("no_answer", "LOGGED OUT")}: your session has ended</p><p class="remedy"><button @click=${() => location.reload()}>Log in</button></p></div>`;
   if (s.refused && (!s.status || s.lost)) return html`<div class="sentence warn">
-    <p id="sentence">${state("no_answer", "ACCESS DENIED")}: ${named(s.refused)}</p><p class="remedy"><button data-do="login">Log in</button></p></div>`;
+    <p id="sentence">${state("no_answer", "ACCESS DENIED")}: ${named(s.refused)}</p><p class="remedy"><button data-do="login">${s.me?.sso ? "Account" : "Log in"}</button></p></div>`;
   if (delegated() && !s.lost) return s.unavailable ? html`<div class="sentence warn brief"><p id="sentence">${state("no_answer", "UNAVAILABLE")}: ${named(s.unavailable)}</p></div>` : nothing;
   if (!s.status && !s.lost) return html`<div class="sentence"><p>Loading…</p></div>`;
   const { health, summary, remedy, command, findings = [] } = s.lost ? noAnswer() : s.status;

@@ -1,12 +1,14 @@
 // What buttons do. An order for many says its number first, and afterwards what became of each.
+import { account } from "./account.js";
 import { get, part, post } from "./api.js";
 import { allPages, omissions } from "./bulk.js";
 import { OVERVIEW, seek } from "./cluster.js";
 import { countedEffects, effectList, previewEffects, retryEffects, rollbackWarning } from "./effects.js";
 import { count, isRun, plural, title } from "./format.js";
 import { matchList, readMatches } from "./matches.js";
-import { isRollbackWarning } from "./messages.js";
+import { isChangeWarning, isRollbackWarning } from "./messages.js";
 import { named, toJob, toTask } from "./parts.js";
+import { changeWarnings, chooseDefinition, outdatedOf, repeatRun } from "./repair.js";
 import { able, found, mark, renew, searchFurther, unmark } from "./rows.js";
 import { CAN } from "./states.js";
 import { delegated, draw, drawNow, feed, jobGrants, may, s } from "./store.js";
@@ -28,7 +30,7 @@ export function tell(words, more = {}) {
 /** Runs an order; what fails is told in the node's own words. */
 export async function attempt(work, job) {
   const why = may(undefined, job);
-  if (why) return s.me?.role === "reader" ? login(why) : tell(why, { bad: true });
+  if (why) return s.me?.role === "reader" && !s.loggedOut ? login(why) : tell(why, { bad: true });
   const { every } = found;
   try {
     await work();
@@ -95,6 +97,7 @@ async function sureOfOne(id, task) {
 async function sureOfSelected(what, chosen) {
   tell(`Checking ${listed(chosen.length)}…`);
   const effects = await (what === "cancel" ? previewEffects(chosen.map(({ id }) => id)) : retryEffects(chosen));
+  if (what === "retry") effects.push(...(await changeWarnings(chosen)));
   tell(null);
   return (what === "retry" && effects.length === 0) || sure(what, listed(chosen.length), effects, matchList(chosen));
 }
@@ -109,6 +112,15 @@ async function sureOfResume(id) {
   }
   await orders.resumeWithOptions(id);
   return false;
+}
+
+/** Returns true if a retry should proceed. If the definition has changed, the user can run the current one instead. */
+async function sureOfDefinition(id, task) {
+  const hasDefinition = !task || task.schedule || task.spec?.origin || jobOf(id);
+  const outdated = hasDefinition && (await outdatedOf(id));
+  const choice = outdated ? await chooseDefinition(outdated) : "old";
+  if (choice === "current") await repeatRun(id, outdated.schedule);
+  return choice === "old";
 }
 
 /** Retries or cancels one task, all that match, or what is selected and can have it. */
@@ -151,6 +163,7 @@ async function one(what, id, options = {}) {
   if (known[0]?.archived) return tell(`Cannot ${what} this task: it exists only in the archive`);
   if (known[0] && !CAN[what].includes(known[0].state)) return tell(`Cannot ${what} this task: its state is ${known[0].state.replace("_", " ")}`);
   if (what === "cancel" && !(await sureOfOne(id, known[0]))) return;
+  if (what === "retry" && !options.ignore_dependencies && !(await sureOfDefinition(id, known[0]))) return;
   if (what === "retry" && jobOf(id) && !(await sureOfResume(id))) return;
   let changed;
   try {
@@ -214,7 +227,7 @@ export function became(what, result, withHistory) {
   unmark();
   const notes = omissions(result);
   const hint = dependents?.length ? ["Dependent tasks remain cancelled and must be retried separately"] : [];
-  const mayBeArchived = omitted?.archived || (warnings?.some((warning) => !isRollbackWarning(warning)) && s.status?.archive);
+  const mayBeArchived = omitted?.archived || (warnings?.some((warning) => !isRollbackWarning(warning) && !isChangeWarning(warning)) && s.status?.archive);
   const offer = what === "retry" && withHistory && mayBeArchived ? { action: "retryArchived", id: "", label: "Retry archived tasks", withHistory, as_of_ms } : null;
   tell([`${listed(done)} ${DONE[what]}`, ...hint, ...notes].join(". "), { refused, others, offer, bad: done === 0, stays: notes.length > 0 });
 }
@@ -240,6 +253,10 @@ async function acknowledge(id) {
 /** Asks for a token, and says why. */
 export function login(why = "") {
   const dialog = $("login");
+  if (s.me?.sso) {
+    render(account(s.me, why), dialog);
+    return dialog.open || dialog.showModal();
+  }
   const known = s.me?.who.startsWith("token:");
   const submit = async (event) => {
     event.preventDefault();
@@ -325,6 +342,7 @@ export const orders = {
   cancel: (id) => attempt(() => change("cancel", id), jobOf(id)),
   runNow: (id) => attempt(() => (id ? runNow(id) : change("run-now")), jobOf(id)),
   acknowledge: (id) => attempt(() => acknowledge(id), jobOf(id)),
+  repeatRun: (id) => attempt(() => repeatRun(id, s.task.why.outdated.schedule)),
   runAgain(job) {
     const { id, spec } = s.task.view;
     s.draft = { job, params: s.run?.params ?? {}, repeats: spec.origin && { id, tick_ms: spec.origin.tick_ms } };

@@ -2,6 +2,7 @@
 
 export const s = {
   me: null, // who is looking, and what that person may do
+  loggedOut: false, // true while an authenticating proxy rejects the session
   status: null, // the cluster's own words
   lost: null, // since when this node does not answer
   nodes: null,
@@ -40,7 +41,7 @@ export const s = {
 };
 
 /** True while the cluster has a leader that answers, without which nothing can be ordered. */
-export const led = () => !s.lost && !s.unavailable && s.status?.health !== "no_leader";
+export const led = () => !s.lost && !s.loggedOut && !s.unavailable && s.status?.health !== "no_leader";
 
 /** True if the view is the list of tasks or of workflows. */
 export const isList = () => s.view === "tasks" || s.view === "workflows";
@@ -57,7 +58,7 @@ export const delegated = () => s.me?.role === "denied" && jobGrants().length > 0
 /** True if a grant of the caller covers the job. */
 export const granted = (job, grant = "run") => (s.me?.[grant] ?? []).some((pattern) => (pattern.endsWith("*") ? job.startsWith(pattern.slice(0, -1)) : job === pattern));
 
-const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "workflows", "task", "schedule", "workers", "jobs", "job", "trends"];
+const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "workflows", "task", "schedule", "workers", "jobs", "job", "trends", "upcoming"];
 
 /** Since when what is shown may be old: when its oldest part was answered; 0 while all of it is fresh. */
 export function staleSince() {
@@ -68,10 +69,11 @@ export function staleSince() {
 
 /** Why the reader cannot give this order now; empty if it can be given. The node has the last word. */
 export function may(owner, job) {
+  if (s.loggedOut) return "your session has ended; log in again";
   if (!led()) return "cannot make changes while no leader is reachable";
   const { who, role } = s.me ?? {};
   if (job && granted(job) && (!owner || owner === who)) return "";
-  if (role === "reader" || role === "denied") return "you do not have permission to make changes; log in with a token";
+  if (role === "reader" || role === "denied") return `you do not have permission to make changes; ${s.me.sso ? "ask an operator for access" : "log in with a token"}`;
   if (role === "submitter" && owner && owner !== who) return `only the owner (${owner}) or an operator can make this change`;
   return "";
 }

@@ -75,6 +75,7 @@ declare module "*/parts.js" {
   export function advice(reason: string, remedy?: string): Html;
   export function archiveLinks(by: string, name: string): Html;
   export function bar(from: number, to: number, bad: unknown, waited?: number): Html;
+  export function copy(text: string, name?: string): Html;
   export function copyButton(text: string, name: string): Html;
   export function ended(task: TaskView, lastLine?: string | false): Html;
   export function factList(all: [name: string, fact: unknown][]): Html;
@@ -178,6 +179,7 @@ interface SignalStep {
 interface Match {
   id: string;
   kind: string;
+  schedule?: string;
   job?: string | null;
   preview?: string | null;
 }
@@ -231,6 +233,12 @@ type LoadedTrends = { key: string } & (
   | (Trends & { failure?: undefined; chart?: ChartData; sides?: Comparison })
   | { failure: Problem; since_ms?: undefined; chart?: undefined }
 );
+
+/** A user's session with an authenticating proxy. */
+interface SsoSession {
+  groups: string[];
+  logout_url: string | null;
+}
 
 declare module "*/store.js" {
   export const s: {
