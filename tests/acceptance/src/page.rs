@@ -34,6 +34,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     with_cluster(cluster, |cluster| with_archive(cluster, &tests))?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_tokens(cluster, &tests, &WITH_TOKENS))?;
+    behind_nginx(workspace, &tests)?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_python(workspace, cluster, &tests))?;
     let cluster = args.plan(Profile::Dev).start(workspace, &interrupt)?;
@@ -42,18 +43,24 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     Ok(())
 }
 
-/// Runs only the smoke test, and the tests of the incident controls, the overview, an approval, handlers'
-/// logs and the chat example.
+/// Runs only the smoke test, and the tests of the incident controls, the overview, an approval, single
+/// sign-on, handlers' logs and the chat example.
 pub(crate) fn smoke(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let (tests, interrupt) = prepare(workspace)?;
     with_cluster(single_node(args).start(workspace, &interrupt)?, |cluster| {
         let page = define_jobs(cluster, &tests)?;
         test(&tests, "smoke.test.mjs", &[("TASKD_PAGE", &page)])?;
         test(&tests, "incident.test.mjs", &[("TASKD_PAGE", &page)])?;
-        test(&tests, "operator.test.mjs", &[("TASKD_PAGE", &page)])
+        test(&tests, "operator.test.mjs", &[("TASKD_PAGE", &page)])?;
+        test(&tests, "repair.test.mjs", &[("TASKD_PAGE", &page)])
+    })?;
+    // This test occupies every slot, so it needs an idle node.
+    with_cluster(single_node(args).start(workspace, &interrupt)?, |cluster| {
+        test(&tests, "upcoming.test.mjs", &[("TASKD_PAGE", &define_jobs(cluster, &tests)?)])
     })?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_tokens(cluster, &tests, &[APPROVAL]))?;
+    behind_nginx(workspace, &tests)?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_python(workspace, cluster, &tests))
 }
@@ -164,6 +171,21 @@ fn with_tokens(cluster: &mut Cluster, tests: &Path, files: &[&str]) -> Result<()
     variables.push(("TASKD_PAGE".to_owned(), define_jobs(cluster, tests)?));
     let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     files.iter().try_for_each(|file| test(tests, file, &variables))
+}
+
+/// Runs the tests of single sign-on, which start their own node and nginx.
+fn behind_nginx(workspace: &Workspace, tests: &Path) -> Result<()> {
+    let taskd = workspace.build_taskd(Profile::Dev)?;
+    let nginx = install::Unpacked::ensure(workspace, "nginx")?;
+    test(
+        tests,
+        "sso.test.mjs",
+        &[
+            ("TASKD_BINARY", &taskd.to_string_lossy()),
+            ("NGINX_BINARY", &nginx.path("usr/sbin/nginx").to_string_lossy()),
+            ("NGINX_LIBRARIES", &nginx.library_path().to_string_lossy()),
+        ],
+    )
 }
 
 /// Runs the tests against the page of a node that does not lead, and then kills the leader.
