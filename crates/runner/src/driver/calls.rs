@@ -113,6 +113,7 @@ impl Driver {
         }
         let may_be_hook = proto::hook::key(&spec).is_some();
         let is_standalone = spec.origin.is_none() && spec.rules().step.is_none();
+        let not_yet_codes = context.as_ref().map(|it| it.not_yet_codes.clone()).unwrap_or_default();
         let clock = Arc::clone(&self.options.clock);
         let (reports, progress_timeout) = (Reports::default(), spec.rules().progress_timeout_ms);
         let stop_grace = self.options.stop_grace(spec.rules().stop_grace_ms);
@@ -171,7 +172,11 @@ impl Driver {
                 if let Some(executor) = &self.executor
                     && !self.options.services.is_built_in(&spec.kind)
                 {
-                    let scope = Scope { cancelled: inside.cancelled.clone(), parts: inside.holds.0.clone() };
+                    let scope = Scope {
+                        cancelled: inside.cancelled.clone(),
+                        parts: inside.holds.0.clone(),
+                        ..Scope::default()
+                    };
                     let lease = AttemptLease {
                         attempt,
                         kind: spec.kind.clone(),
@@ -184,11 +189,11 @@ impl Driver {
                 together.push((attempt, Box::pin(in_process::run(inside, work, control))))
             }
             Execution::Command { process, options: task_options } => {
-                let files = task_options.secrets.clone();
-                let secrets = match self.secrets.wanted(files, self.options.node.as_str()) {
-                    Ok(secrets) => secrets,
-                    Err(why) => return rejected(why),
-                };
+                let secrets =
+                    match self.secrets.wanted(&task_options, &process.env, self.options.node.as_str()) {
+                        Ok(secrets) => secrets,
+                        Err(why) => return rejected(why),
+                    };
                 let mut context = context.map(|context| *context).unwrap_or_default();
                 if let Err(why) = filter_variables(&mut context.variables) {
                     return rejected(why);
@@ -214,7 +219,9 @@ impl Driver {
             }
         }
         if let Some(outbox) = &self.outbox {
-            outbox.queue().started(attempt, Upload::new(is_standalone));
+            let mut queue = outbox.queue();
+            queue.started(attempt, Upload::new(is_standalone));
+            queue.set_not_yet_codes(attempt, not_yet_codes);
         }
         self.live.insert(
             attempt,

@@ -12,8 +12,8 @@
 //!
 //! **Invariant:** no poll begins after the lease has expired, even if the process was suspended.
 //!
-//! **Invariant:** code counts as running until its future is dropped and its threads have returned
-//! ([`Scope`]), and is monitored for that long (`monitor`).
+//! **Invariant:** code counts as running until its future is dropped and the other parts of its [`Scope`]
+//! have stopped, and is monitored for that long (`monitor`).
 
 mod monitor;
 mod pool;
@@ -27,6 +27,7 @@ use std::fmt::Display;
 use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -82,7 +83,7 @@ impl Executor {
         Ok(Self { pool, monitor, clock })
     }
 
-    /// Starts `future`. However it ends, `scope` is then cancelled.
+    /// Starts `future`. However it ends, `scope` is then cancelled and ended.
     pub fn spawn<T: Send + 'static>(
         &self,
         scope: Scope,
@@ -111,12 +112,39 @@ impl Executor {
             // A future that was aborted during its last poll may have returned with its work incomplete.
             let result = result.ok().filter(|_| !abort.is_aborted()).unwrap_or(Err(Interruption::Dropped));
             scope.cancelled.cancel();
+            scope.ended.cancel();
             // The panic hook reports a destructor's panic.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(future)));
             drop(running);
             let _ = sender.send(result);
         });
         Execution { result, aborter }
+    }
+
+    /// Starts `future` as a further part of a scope that [`spawn`](Self::spawn) has received with the same
+    /// lease. It is dropped when the scope ends, or if it panics.
+    pub fn spawn_part(&self, scope: &Scope, lease: Arc<dyn Lease>, mut future: BoxFuture<'static, ()>) {
+        let running = scope.parts.token();
+        let scope = scope.clone();
+        let clock = Arc::clone(&self.clock);
+        self.pool.spawn(async move {
+            let mut ended = pin!(scope.ended.cancelled());
+            let guarded = poll_fn(|context| {
+                let now = clock.now();
+                if now + DROP_MARGIN >= lease.expiry(now) {
+                    // Even if the lease is renewed after all, the work of the scope is incomplete.
+                    scope.cancelled.cancel();
+                    return Poll::Ready(());
+                }
+                if ended.as_mut().poll(context).is_ready() {
+                    return Poll::Ready(());
+                }
+                catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))).unwrap_or(Poll::Ready(()))
+            });
+            guarded.await;
+            let _ = catch_unwind(AssertUnwindSafe(|| drop(future)));
+            drop(running);
+        });
     }
 }
 
@@ -162,10 +190,11 @@ pub struct Aborter {
 }
 
 impl Aborter {
-    /// Cancels the future's scope, and drops the future at its next await point. Does not wait.
+    /// Cancels and ends the future's scope, and drops the future at its next await point. Does not wait.
     pub fn abort(&self) {
         self.abort.abort();
         self.scope.cancelled.cancel();
+        self.scope.ended.cancel();
     }
 }
 

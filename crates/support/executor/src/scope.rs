@@ -10,11 +10,13 @@ use tokio_util::task::TaskTracker;
 /// Bounds the blocking threads of the process. It allows one for each slot of the largest worker.
 static THREADS: Semaphore = Semaphore::const_new(4_096);
 
-/// A future, and the threads that it has started. Clones refer to the same scope.
+/// A future, and the work that it has started. Clones refer to the same scope.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
     /// Requests that all parts stop.
     pub cancelled: CancellationToken,
+    /// Set once the future has returned or is aborted. The parts that can be killed are then killed.
+    pub ended: CancellationToken,
     /// Counts the parts that are running.
     pub parts: TaskTracker,
 }
