@@ -14,7 +14,8 @@ use serde::de::DeserializeOwned;
 /// | `struct A;` | None | None |
 ///
 /// A handler also accepts positional arguments for the fields of a struct, in the order of their
-/// declaration. If the only argument is an object, it is the struct itself.
+/// declaration. If the only argument is an object, it is the struct itself, and is rejected if it has keys
+/// but none of the struct's.
 pub trait Kind: Serialize + DeserializeOwned + Send + 'static {
     /// The name of the kind, such as `store.copy`: up to 64 letters, digits, `.`, `_` and `-`.
     const NAME: &str;

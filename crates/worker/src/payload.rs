@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use proto::worker::{TaskResult, Unavailable};
 use serde::de::value::{MapDeserializer, SeqDeserializer};
-use serde::de::{DeserializeOwned, Error as _};
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Error, Value};
@@ -121,9 +121,12 @@ impl Payload {
             (Shape::Single, &[only], None) | (Shape::Single | Shape::Struct { .. }, &[], Some(only)) => {
                 deserialize(only)
             }
-            (Shape::Struct { .. }, &[only], None) if only.get().starts_with('{') => deserialize(only),
-            (Shape::Struct { positions }, ..)
-                if args.len() <= positions && !ignores_last::<T>(args.len()) =>
+            (Shape::Struct { fields }, &[only], None) if only.get().starts_with('{') => {
+                check_keys(only, fields)?;
+                deserialize(only)
+            }
+            (Shape::Struct { fields }, ..)
+                if args.len() <= fields.len() && !ignores_last::<T>(args.len()) =>
             {
                 let named: BTreeMap<String, &RawValue> =
                     serde_json::from_str(kwargs.map_or("{}", RawValue::get))?;
@@ -136,6 +139,21 @@ impl Payload {
             }
             _ => Err(Error::custom("too many arguments")),
         }
+    }
+}
+
+/// Rejects an object that has keys, but none of a struct's `fields`. It was probably meant for the first
+/// field, and optional fields would silently be empty.
+fn check_keys(object: &RawValue, fields: &[&str]) -> Result<(), Error> {
+    let keys: BTreeMap<String, IgnoredAny> = serde_json::from_str(object.get())?;
+    match fields.first() {
+        Some(first) if !keys.is_empty() && !fields.iter().any(|field| keys.contains_key(*field)) => {
+            Err(Error::custom(format!(
+                "the only argument is an object without any field of the struct; to pass it as a field \
+                 such as `{first}`, name that field"
+            )))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -218,6 +236,27 @@ mod tests {
         ] {
             assert_eq!(decode(text), Ok(Named { volume: "v".to_owned(), parts: Some(2) }), "{text}");
         }
+    }
+
+    #[test]
+    fn a_positional_object_needs_a_field_of_the_struct() {
+        #[derive(Debug, Deserialize)]
+        struct Optional {
+            #[serde(alias = "disk")]
+            volume: Option<String>,
+        }
+        for (object, expected) in [
+            (r#"{"volume": "v", "future": 1}"#, Ok(Some("v"))),
+            (r#"{"disk": "v"}"#, Ok(Some("v"))),
+            (r#"{"volume": null}"#, Ok(None)),
+            ("{}", Ok(None)),
+            (r#"{"name": "v"}"#, Err(true)),
+        ] {
+            let decoded = decode::<Optional>(&format!(r#"{{"args": [{object}]}}"#));
+            let volume = decoded.as_ref().map(|request| request.volume.as_deref());
+            assert_eq!(volume.map_err(|error| error.contains("without any field")), expected, "{object}");
+        }
+        assert_eq!(decode(r#"{"args": [{"name": "v"}]}"#), Ok(Empty {}), "no field can be lost");
     }
 
     #[test]

@@ -11,9 +11,9 @@ use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 pub(super) enum Shape {
     Unit,
     Tuple,
-    /// Named fields, of which at most `positions` can be passed by position. The count includes aliases.
+    /// Named fields. Their names include aliases, and are unknown if a field is flattened.
     Struct {
-        positions: usize,
+        fields: &'static [&'static str],
     },
     /// Anything else, which is one argument.
     Single,
@@ -49,13 +49,18 @@ impl<'de> Deserializer<'de> for Probe {
         Err(Shape::Tuple)
     }
 
-    fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: &[&str], _: V) -> Result<V::Value, Shape> {
-        Err(Shape::Struct { positions: fields.len() })
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        fields: &'static [&'static str],
+        _: V,
+    ) -> Result<V::Value, Shape> {
+        Err(Shape::Struct { fields })
     }
 
     // A struct with a flattened field.
     fn deserialize_map<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Shape> {
-        Err(Shape::Struct { positions: 0 })
+        Err(Shape::Struct { fields: &[] })
     }
 
     serde::forward_to_deserialize_any! {
