@@ -23,23 +23,22 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use lifecycle::Mutex;
 use proto::worker::{
-    ENTRIES_MAX, RESULT_BYTES_MAX, SLOTS_MAX, SYNC_RESULTS_BYTES_MAX, SyncRequest, SyncResponse, WorkerEnd,
-    WorkerOutcome, WorkerStart,
+    ENTRIES_MAX, RESULT_BYTES_MAX, SLOTS_MAX, SyncRequest, SyncResponse, WorkerEnd, WorkerOutcome,
+    WorkerStart,
 };
 use proto::{AttemptId, TaskId};
 
 use self::ended::{Ended, declined_end, failed_end, plain_end, unavailable_end};
 use self::running::{Lease, Limits, Mark, Running, Upload, UploadLease};
+use crate::budget::{Budget, REPORT_BYTES_MAX, end_bytes};
 use crate::context::Shared;
 use crate::declines::Declines;
 use crate::download::Downloads;
 use crate::failure::{Raised, Retry, task_error};
 use crate::handler::{Handlers, Returned};
+use crate::monitor::Status;
 use crate::output::{Outbox, Output};
 use crate::upload::{Content, Uploads, extra_slots};
-
-/// The space in a request that an end needs besides its result, if it has an error, a checkpoint or a log.
-const DETAILS_BYTES_MAX: usize = 14 * 1024;
 
 /// The number of times that a result is uploaded. Every change of leader can require another upload.
 const UPLOAD_ROUNDS_MAX: u32 = 8;
@@ -64,6 +63,8 @@ pub(crate) struct Attempts {
     downloads: Arc<Downloads>,
     uploads: Uploads,
     outbox: Arc<Outbox>,
+    /// The counters, and the number of stuck attempts at the latest check.
+    counts: Status,
 }
 
 impl Attempts {
@@ -88,6 +89,7 @@ impl Attempts {
             downloads: Arc::new(Downloads::new(transfers.clone())),
             uploads: Uploads::new(transfers),
             outbox,
+            counts: Status::default(),
         }
     }
 
@@ -99,14 +101,25 @@ impl Attempts {
         self.ends.len()
     }
 
-    /// Adds the attempts to a request. A `minimal` request only renews the lease.
-    pub(crate) fn describe(&mut self, request: &mut SyncRequest, minimal: bool, now: Instant) {
-        let entries_max = if minimal { 0 } else { ENTRIES_MAX };
+    /// Returns the part of the worker's status that concerns its attempts.
+    pub(crate) fn status(&self) -> Status {
+        Status {
+            running: self.running(),
+            stuck: self.counts.stuck.min(self.running()),
+            unreported: self.unacknowledged(),
+            ..self.counts.clone()
+        }
+    }
+
+    /// Adds the attempts to a request. Without a budget, the request only renews the lease. The first end is
+    /// added even if it exceeds the budget.
+    pub(crate) fn describe(&mut self, request: &mut SyncRequest, budget: Option<Budget>, now: Instant) {
+        let entries_max = if budget.is_some() { ENTRIES_MAX } else { 0 };
+        let bytes_max = budget.map_or(0, Budget::bytes);
         let mut bytes = 0;
         for Ended { end, .. } in &self.ends {
-            let has_details = end.error.is_some() || end.checkpoint.is_some() || end.log.is_some();
-            bytes += if has_details { DETAILS_BYTES_MAX } else { end.result.as_ref().map_or(0, String::len) };
-            if request.ends.len() < entries_max && bytes <= SYNC_RESULTS_BYTES_MAX {
+            bytes += end_bytes(end);
+            if request.ends.len() < entries_max && (bytes <= bytes_max || request.ends.is_empty()) {
                 request.ends.push(end.clone());
             } else {
                 request.holding.push(end.attempt);
@@ -135,7 +148,8 @@ impl Attempts {
             }
         }
         due.sort_unstable_by_key(|running| running.delivered.at);
-        request.reports = due.into_iter().take(entries_max).map(|running| running.report(now)).collect();
+        let reports_max = entries_max.min(bytes_max / REPORT_BYTES_MAX);
+        request.reports = due.into_iter().take(reports_max).map(|running| running.report(now)).collect();
     }
 
     /// Applies the response to the latest request, which was sent at `sent`.
@@ -189,6 +203,7 @@ impl Attempts {
     /// Stops the attempts whose lease is about to expire, or that have exceeded a time limit.
     pub(crate) fn enforce_limits(&mut self, now: Instant) {
         self.running.values_mut().for_each(|running| running.enforce_limits(&self.lease, now));
+        self.counts.stuck = self.running.values().filter(|running| running.is_stuck(now)).count();
     }
 
     /// Stops all attempts, so that their tasks run elsewhere without using up a retry.
@@ -237,7 +252,9 @@ impl Attempts {
             started: OnceLock::new(),
         });
         let downloads = Arc::clone(&self.downloads);
-        let Some(future) = self.handlers.prepare(start, Arc::clone(&shared), scope.clone(), downloads) else {
+        let executor = self.executor.clone();
+        let prepared = self.handlers.prepare(start, Arc::clone(&shared), scope.clone(), executor, downloads);
+        let Some(future) = prepared else {
             return self.ends.push(Ended::declined(attempt));
         };
         let running = Running {
@@ -251,6 +268,7 @@ impl Attempts {
             progressed: Mark { count: 0, at: now },
             delivered: Mark::default(),
             sent: None,
+            is_counted: false,
         };
         self.running.insert(attempt, running);
     }
@@ -303,7 +321,7 @@ impl Attempts {
     }
 
     fn finish(&mut self, (attempt, result): Finished) {
-        let Some(running) = self.running.remove(&attempt) else { return };
+        let Some(mut running) = self.running.remove(&attempt) else { return };
         let started = running.shared.started.get().copied();
         let mut uploaded = None;
         let mut end = match result {
@@ -346,6 +364,11 @@ impl Attempts {
             end.checkpoint.clone_from(&running.shared.reports.lock().checkpoint);
         }
         running.shared.output.finish(&mut end);
+        // An end that the leader has returned for an upload was counted the first time.
+        if !running.is_counted {
+            self.counts.count(&end);
+        }
+        running.is_counted = true;
         if matches!(end.outcome, WorkerOutcome::Released | WorkerOutcome::Cancelled) {
             tracing::info!(target: "taskd_worker", outcome = ?end.outcome, "{} was stopped", running.shared);
         } else if end.outcome != WorkerOutcome::Succeeded && !end.snoozed {

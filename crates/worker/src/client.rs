@@ -1,5 +1,9 @@
 //! The typed client, and the handles of its tasks.
 
+mod batch;
+mod recording;
+mod trace;
+
 use std::fmt;
 use std::marker::PhantomData;
 use std::path::Path;
@@ -13,7 +17,9 @@ use proto::value::Reference;
 use proto::worker::Unavailable;
 use serde::de::DeserializeOwned;
 
-use crate::context::TRACEPARENT;
+pub use self::batch::BatchError;
+use self::recording::Recording;
+pub use self::recording::Submission;
 use crate::error::{Error, ErrorKind, FailedTask};
 use crate::kind::Kind;
 use crate::payload;
@@ -27,12 +33,21 @@ const CONNECTION_FILE: &str = "TASKD_CONNECTION_FILE";
 /// Submits tasks through any node of a cluster. It connects on first use, and fails over to the other nodes.
 /// Clones share their connections.
 #[derive(Clone, Debug)]
-pub struct Client(Arc<Inner>);
+pub struct Client {
+    backend: Arc<Backend>,
+    traceparent: Option<trace::Source>,
+}
 
 #[derive(Debug)]
-struct Inner {
+enum Backend {
+    Cluster(Cluster),
+    Recording(Recording),
+}
+
+#[derive(Debug)]
+struct Cluster {
     rpc: client::Client,
-    waits: Arc<Waits>,
+    waits: Waits,
 }
 
 impl Client {
@@ -110,25 +125,12 @@ impl Client {
         request: &K,
         options: impl FnOnce(Task) -> Task,
     ) -> Result<Handle<K>, Error> {
-        let task = options(task_of(request)?);
-        Ok(self.task(self.rpc().submit(task).await.map_err(Error::of_submission)?.id()))
-    }
-
-    /// Submits tasks in batches, which is much faster than one at a time. Each task is accepted or rejected
-    /// independently, and the results have the order of `requests`.
-    ///
-    /// # Errors
-    /// No node has responded, or a request has no JSON form.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, some of the tasks may have been queued.
-    pub async fn enqueue_all<K: Kind>(&self, requests: &[K]) -> Result<Vec<Result<Handle<K>, Error>>, Error> {
-        let tasks: Vec<Task> = requests.iter().map(task_of).collect::<Result<_, _>>()?;
-        let results = self.rpc().submit_batch(tasks).await.map_err(Error::of_submission)?;
-        Ok(results
-            .into_iter()
-            .map(|result| Ok(self.task(result.map_err(Error::of_submission)?.id())))
-            .collect())
+        let task = options(self.task_of(request)?);
+        let id = match &*self.backend {
+            Backend::Cluster(cluster) => cluster.rpc.submit(task).await.map_err(Error::of_submission)?.id(),
+            Backend::Recording(recording) => recording.submit(task)?,
+        };
+        Ok(self.task(id))
     }
 
     /// Returns the handle of an existing task, without checking its existence or its kind.
@@ -136,12 +138,48 @@ impl Client {
         Handle { client: self.clone(), id, kind: PhantomData }
     }
 
-    pub(crate) fn rpc(&self) -> &client::Client {
-        &self.0.rpc
+    pub(crate) fn rpc(&self) -> Result<&client::Client, Error> {
+        Ok(&self.cluster()?.rpc)
+    }
+
+    pub(crate) fn waits(&self) -> Result<&Waits, Error> {
+        Ok(&self.cluster()?.waits)
+    }
+
+    fn cluster(&self) -> Result<&Cluster, Error> {
+        match &*self.backend {
+            Backend::Cluster(cluster) => Ok(cluster),
+            Backend::Recording(_) => {
+                Err(Error::invalid("a client from `Client::for_test` only records submissions"))
+            }
+        }
+    }
+
+    fn task_of<K: Kind>(&self, request: &K) -> Result<Task, Error> {
+        let invalid =
+            |error| Error::invalid(format!("cannot serialize the arguments of {}: {error}", K::NAME));
+        let payload = payload::encode(request, self.current_traceparent()).map_err(invalid)?;
+        Ok(request.options(Task::from(TaskSpec::new(K::NAME, payload.into_bytes())).worker(true)))
+    }
+
+    /// Submits tasks, and returns a result for each.
+    async fn submit<K: Kind>(&self, tasks: Vec<Task>) -> Vec<Result<Handle<K>, Error>> {
+        let count = tasks.len();
+        let ids: Vec<_> = match &*self.backend {
+            Backend::Cluster(cluster) => match cluster.rpc.submit_batch(tasks).await {
+                Ok(results) => {
+                    results.into_iter().map(|it| Ok(it.map_err(Error::of_submission)?.id())).collect()
+                }
+                Err(error) => vec![Err(Error::of_submission(error)); count],
+            },
+            Backend::Recording(recording) => tasks.into_iter().map(|task| recording.submit(task)).collect(),
+        };
+        ids.into_iter().map(|id| Ok(self.task(id?))).collect()
     }
 
     fn over(rpc: client::Client) -> Self {
-        Self(Arc::new(Inner { waits: Arc::new(Waits::new(&rpc)), rpc }))
+        let cluster = Cluster { waits: Waits::new(&rpc), rpc };
+        Self { backend: Arc::new(Backend::Cluster(cluster)), traceparent: None }
     }
 
     fn over_file(
@@ -152,12 +190,6 @@ impl Client {
         let invalid = |error| Error::invalid(format!("cannot use {source} ({}): {error}", path.display()));
         connection_file::client(path, variable).map(Self::over).map_err(invalid)
     }
-}
-
-fn task_of<K: Kind>(request: &K) -> Result<Task, Error> {
-    let payload = payload::encode(request, TRACEPARENT.try_with(Clone::clone).ok().flatten())
-        .map_err(|error| Error::invalid(format!("cannot serialize the arguments of {}: {error}", K::NAME)))?;
-    Ok(request.options(Task::from(TaskSpec::new(K::NAME, payload.into_bytes())).worker(true)))
 }
 
 /// A submitted task of the kind `K`. Dropping the handle does not affect the task.
@@ -184,7 +216,7 @@ impl<K: Kind> Handle<K> {
     /// Cancel safe.
     pub async fn result(&self) -> Result<K::Output, Error> {
         let id = self.id;
-        let task = self.client.0.waits.finished(id).await?;
+        let task = self.client.waits()?.finished(id).await?;
         match task.unavailable {
             _ if task.state != TaskState::Succeeded => Err(Error::of_task(FailedTask::new(task))),
             Some(Unavailable::Forbidden) => Err(Error::new(
@@ -211,12 +243,12 @@ impl<K: Kind> Handle<K> {
     /// Returns a reader of the text that the task [writes](crate::Context::write), in all of its attempts.
     /// It starts after the event whose [cursor](crate::StreamEvent::cursor) is `after`, or at the beginning.
     pub fn stream(&self, after: Option<&str>) -> StreamReader {
-        StreamReader::new(Arc::clone(&self.client.0.waits), self.id, after)
+        StreamReader::new(self.client.clone(), self.id, after)
     }
 
     async fn download(&self, reference: Reference) -> Result<K::Output, Error> {
         let id = self.id;
-        let downloaded = Transfers::over(self.client.rpc()).download(&reference, SILENCE_MAX).await;
+        let downloaded = Transfers::over(self.client.rpc()?).download(&reference, SILENCE_MAX).await;
         let json = downloaded.map_err(|error| Error::of_download(id, error))?;
         // This thread may be the one that renews a worker's lease.
         let parsed = executor::on_thread((), move || parse(id, &json)).await;
@@ -232,7 +264,7 @@ impl<K: Kind> Handle<K> {
     /// # Errors
     /// The task does not exist, or no leader has responded.
     pub async fn status(&self) -> Result<TaskView, Error> {
-        self.client.rpc().task(self.id).status().await.map_err(Error::of_call)
+        self.client.rpc()?.task(self.id).status().await.map_err(Error::of_call)
     }
 
     /// Requests the cancellation of the task. It becomes `Cancelled` once its handler has stopped.
@@ -240,7 +272,7 @@ impl<K: Kind> Handle<K> {
     /// # Errors
     /// The task has already finished ([`ErrorKind::Conflict`]), or no leader has responded.
     pub async fn cancel(&self) -> Result<(), Error> {
-        self.client.rpc().task(self.id).cancel().await.map(drop).map_err(Error::of_call)
+        self.client.rpc()?.task(self.id).cancel().await.map(drop).map_err(Error::of_call)
     }
 }
 

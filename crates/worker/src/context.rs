@@ -1,20 +1,26 @@
 //! The context that a handler receives.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::ffi::OsStr;
+use std::process::Stdio;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use std::{fmt, io};
 
 use clock::{Instant, ManualClock, SharedClock};
 use executor::Scope;
 use lifecycle::Mutex;
 use proto::progress::{CHECKPOINT_BYTES_MAX, CheckpointTooLarge, Progress};
+use proto::schedule::NominalTime;
 use proto::{AttemptId, TaskId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
+use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
+use crate::children::{Children, Spawned};
 use crate::error::FailedTask;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -33,6 +39,7 @@ pub struct Context {
     pub(crate) shared: Arc<Shared>,
     pub(crate) details: Arc<Details>,
     pub(crate) scope: Scope,
+    pub(crate) children: Arc<Children>,
 }
 
 /// The state that a handler shares with the worker's loop.
@@ -81,6 +88,7 @@ pub(crate) struct Details {
     pub(crate) traceparent: Option<String>,
     pub(crate) headers: BTreeMap<String, Box<RawValue>>,
     pub(crate) failed_task: Option<FailedTask>,
+    pub(crate) nominal: Option<Box<NominalTime>>,
 }
 
 impl executor::Lease for Shared {
@@ -134,6 +142,11 @@ impl Context {
     pub fn header<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {
         let value = self.details.headers.get(name).map(|json| serde_json::from_str(json.get()));
         value.transpose().map_err(|error| Failure::retryable(format!("invalid header {name:?}: {error}")))
+    }
+
+    /// Returns the local date and time that the task is for, if it belongs to a schedule or to a job's run.
+    pub fn nominal_time(&self) -> Option<&NominalTime> {
+        self.details.nominal.as_deref()
     }
 
     /// Returns the failed task, if this task is its [callback](client::Task::on_failure_kind). A callback
@@ -228,8 +241,8 @@ impl Context {
         self.shared.output.log(format!("{line}\n").as_bytes());
     }
 
-    /// Makes [`log_writer`](crate::log_writer) attribute the records of `future` to this attempt. Use it for
-    /// a future that the handler spawns.
+    /// Makes [`log_writer`](crate::log_writer) attribute the records of `future` to this attempt. A future
+    /// from [`spawn`](Self::spawn) does not need this.
     pub fn capture_logs<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
         ATTEMPT.scope(Arc::clone(&self.shared), future)
     }
@@ -244,7 +257,32 @@ impl Context {
         self.scope.blocking(move || ATTEMPT.sync_scope(shared, work)).await
     }
 
-    /// Returns the context of a new task's first attempt, for calling a handler without a cluster.
+    /// Runs `future` concurrently, with the attempt's span, log and trace context. Unlike with
+    /// `tokio::spawn`, it is dropped when the handler returns or is dropped, and the attempt and its locks
+    /// last until then.
+    pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
+        let future = TRACEPARENT.scope(self.details.traceparent.clone(), self.capture_logs(future));
+        self.children.spawn(&self.scope, self.shared.clone(), Box::pin(future.in_current_span()))
+    }
+
+    /// Returns a command whose processes, including their descendants, end with the attempt. Its standard
+    /// input is `/dev/null` by default. For blocking code, convert it with [`Command::into_std`].
+    ///
+    /// The processes share a process group. It receives SIGTERM when the attempt is cancelled, and SIGKILL
+    /// when the handler returns, when its grace period is over, or when the worker's process ends in any way.
+    /// The attempt and its locks last until the group is empty. A process that leaves the group, as a daemon
+    /// does, is not affected.
+    ///
+    /// # Errors
+    /// The attempt has ended, or `/bin/sh` cannot be started. That shell kills the group if the worker dies.
+    pub fn command(&self, program: impl AsRef<OsStr>) -> io::Result<Command> {
+        let mut command = Command::new(program);
+        command.process_group(self.children.process_group(&self.scope)?).stdin(Stdio::null());
+        Ok(command)
+    }
+
+    /// Returns the context of a new task's first attempt, for calling a handler without a cluster. Its
+    /// subprocesses and spawned futures are stopped when its last clone is dropped.
     pub fn for_test() -> Self {
         let attempt = AttemptId { task: client::draw_id(), number: 1 };
         let shared = Shared {
@@ -257,7 +295,9 @@ impl Context {
             started: OnceLock::new(),
         };
         let details = Details { token: format!("{:032x}:1:{attempt}", 0), ..Details::default() };
-        Self { shared: Arc::new(shared), details: Arc::new(details), scope: Scope::default() }
+        let scope = Scope::default();
+        let children = Arc::new(Children::new(&scope, None));
+        Self { shared: Arc::new(shared), details: Arc::new(details), scope, children }
     }
 
     /// Returns the last 1 MiB of the text that the handler has [written](Self::write), for a test.
@@ -280,6 +320,13 @@ impl Context {
     #[must_use]
     pub fn with_retries_left(mut self, retries: u32) -> Self {
         Arc::make_mut(&mut self.details).retries_left = retries;
+        self
+    }
+
+    /// Sets the nominal time, for a test. The default is none.
+    #[must_use]
+    pub fn with_nominal_time(mut self, nominal: NominalTime) -> Self {
+        Arc::make_mut(&mut self.details).nominal = Some(Box::new(nominal));
         self
     }
 

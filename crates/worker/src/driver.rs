@@ -13,15 +13,17 @@ use proto::worker::{ENTRIES_MAX, SyncRequest, SyncResponse};
 use tokio::sync::watch;
 
 use crate::attempts::Attempts;
+use crate::budget::{Budget, request_bytes};
 use crate::error::Error;
 use crate::handler::Handlers;
+use crate::monitor::{Monitor, Publisher, Status};
 use crate::output::Outbox;
 
 /// The interval at which the limits of running attempts are checked.
 const TICK: Duration = Duration::from_millis(50);
 /// The longest wait for work. It determines how often progress is sent.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// The longest time for a response, in addition to the wait.
+/// The longest time for a response, in addition to the wait, unless the request exceeds the [`Budget`].
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The time for which the next request waits for new attempts, so that short ones share it.
 const LINGER: Duration = Duration::from_millis(1);
@@ -54,6 +56,8 @@ pub struct Options {
     pub handlers: Handlers,
     /// The clock for leases and timeouts.
     pub clock: SharedClock,
+    /// Receives the worker's status.
+    pub monitor: Monitor,
 }
 
 impl Options {
@@ -77,6 +81,7 @@ impl Options {
             labels: self.labels.clone(),
             slots: self.slots,
             references: true,
+            single_process: true,
             ..SyncRequest::default()
         }
     }
@@ -108,6 +113,10 @@ struct Pending {
     leaving: bool,
     ends: usize,
     has_reports: bool,
+    /// The size that counts against the budget.
+    bytes: usize,
+    /// The time for which the leader may delay the response.
+    wait: Duration,
 }
 
 pub(crate) struct Driver {
@@ -116,6 +125,7 @@ pub(crate) struct Driver {
     template: SyncRequest,
     attempts: Attempts,
     outbox: Arc<Outbox>,
+    publisher: Publisher,
     mode: Mode,
     pending: Option<Pending>,
     /// The duration of the latest lease.
@@ -127,8 +137,9 @@ pub(crate) struct Driver {
     tick_at: Instant,
     /// True if the latest request has failed.
     has_failed: bool,
-    /// True if that request may have failed because of its size.
+    /// True if the next request only renews the lease, because a large one has used up much of it.
     sends_minimal: bool,
+    budget: Budget,
     /// True once a leader knows that the worker is leaving.
     has_left: bool,
     backoff: Backoff,
@@ -146,13 +157,14 @@ impl Driver {
         outbox: Arc<Outbox>,
     ) -> Self {
         let template = options.request();
-        let Options { handlers, clock, stop_grace, .. } = options;
+        let Options { handlers, clock, stop_grace, monitor, .. } = options;
         Self {
             link,
             clock: Arc::clone(&clock),
             template,
             attempts: Attempts::new(handlers, executor, transfers, Arc::clone(&outbox), clock, stop_grace),
             outbox,
+            publisher: Publisher(monitor),
             mode: Mode::Running,
             pending: None,
             lease: Duration::MAX,
@@ -161,6 +173,7 @@ impl Driver {
             tick_at: Instant::default(),
             has_failed: false,
             sends_minimal: false,
+            budget: Budget::default(),
             has_left: false,
             backoff: BACKOFF.jittered(Jitter::random()),
             warnings: LogLimiter::new(WARNING_INTERVAL),
@@ -178,6 +191,7 @@ impl Driver {
                 Ok(SyncResponse { worker, lease_ms, .. }) => {
                     tracing::info!(target: "taskd_worker", worker, kinds = ?self.template.kinds, "worker started");
                     self.lease = Duration::from_millis(lease_ms);
+                    self.publisher.renew(self.clock.now() + self.lease, &self.clock);
                     return Ok(());
                 }
                 Err(error) if error.is_transient() && self.clock.now() < deadline => self.warn(&error),
@@ -202,6 +216,7 @@ impl Driver {
             let held =
                 Report { running: self.attempts.running(), unacknowledged: self.attempts.unacknowledged() };
             report.send_replace(held);
+            self.publisher.publish(Status { draining: self.is_leaving(), ..self.attempts.status() });
             if let Mode::Stopping { since, exit_at, .. } = self.mode
                 && (now >= exit_at
                     || held == Report::default() && (self.has_left || now >= since + LEAVE_TIMEOUT))
@@ -259,7 +274,7 @@ impl Driver {
         let is_probe = self.has_failed && self.attempts.running() + self.attempts.unacknowledged() > 0;
         let slots = if leaving || is_probe { 0 } else { self.template.slots };
         let mut request = SyncRequest { slots, leaving, ..self.template.clone() };
-        self.attempts.describe(&mut request, self.sends_minimal, now);
+        self.attempts.describe(&mut request, (!self.sends_minimal).then_some(self.budget), now);
         if let Some(problem) = request.problems.first()
             && self.warnings.due(now).is_some()
         {
@@ -270,9 +285,15 @@ impl Driver {
         let is_current = self.attempts.unacknowledged() == 0
             && request.reports.len() < ENTRIES_MAX
             && leaving == self.has_left;
-        let waits = !self.has_failed && (is_idle || is_current);
+        let waits = !self.has_failed && !self.sends_minimal && (is_idle || is_current);
         let wait = if waits { WAIT_MAX.min(self.lease / 10) } else { Duration::ZERO };
         request.wait_ms = proto::millis(wait);
+        let bytes = request_bytes(&request);
+        let mut timeout = self.budget.timeout(bytes, self.usual_timeout());
+        if self.attempts.running() > 0 {
+            // Handlers need a renewal in time. A mere result does not, because a late success is accepted.
+            timeout = timeout.min(self.lease / 2);
+        }
         self.lingers_above = None;
         self.pending = Some(Pending {
             sent: now,
@@ -280,15 +301,30 @@ impl Driver {
             leaving,
             ends: request.ends.len(),
             has_reports: !request.reports.is_empty(),
-            response: (self.link)(request, wait + TIMEOUT_MAX.min(self.lease / 4)),
+            bytes,
+            wait,
+            response: (self.link)(request, wait + timeout),
         });
+    }
+
+    fn usual_timeout(&self) -> Duration {
+        TIMEOUT_MAX.min(self.lease / 4)
     }
 
     fn receive(&mut self, response: Result<SyncResponse, CallError>) {
         let Some(pending) = self.pending.take() else { return };
         let now = self.clock.now();
         let had_failed = std::mem::replace(&mut self.has_failed, response.is_err());
-        self.sends_minimal = self.has_failed && (pending.ends > 0 || pending.has_reports);
+        let took = now.since(pending.sent).saturating_sub(pending.wait);
+        let usual = self.usual_timeout();
+        if self.has_failed {
+            self.budget.failed(pending.bytes, took, usual);
+            // A renewal can fail because the large request before it still occupies the link.
+            self.sends_minimal |= pending.ends > 0 || pending.has_reports;
+        } else {
+            self.budget.succeeded(pending.bytes, took, usual);
+            self.sends_minimal = took > usual && pending.bytes > 0;
+        }
         let mut response = match response {
             Ok(response) => response,
             Err(error) => {
@@ -305,6 +341,7 @@ impl Driver {
             tracing::info!(target: "taskd_worker", "the worker is connected");
         }
         self.lease = Duration::from_millis(response.lease_ms);
+        self.publisher.renew(pending.sent + self.lease, &self.clock);
         self.has_left = pending.leaving;
         // A new leader sets `registered` only once, possibly in the response that was lost.
         if response.registered || had_failed {

@@ -4,13 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use client::values::Value;
-use executor::Scope;
+use executor::{Executor, Scope};
 use futures::future::BoxFuture;
 use proto::value::Reference;
 use proto::worker::WorkerStart;
 use serde::Serialize;
 use tracing::Instrument;
 
+use crate::children::Children;
 use crate::context::{ATTEMPT, Context, Details, Shared, TRACEPARENT};
 use crate::download::{DownloadError, Downloads};
 use crate::error::FailedTask;
@@ -101,6 +102,7 @@ impl Handlers {
         start: WorkerStart,
         shared: Arc<Shared>,
         scope: Scope,
+        executor: Executor,
         downloads: Arc<Downloads>,
     ) -> Option<BoxFuture<'static, Returned>> {
         let position = self.0.binary_search_by_key(&start.kind.as_str(), |(kind, _)| kind).ok()?;
@@ -109,7 +111,7 @@ impl Handlers {
             // The attempt must not count as transferring while it waits for a thread.
             shared.start();
         }
-        Some(Box::pin(run(Arc::clone(&self.0[position].1), start, shared, scope, downloads)))
+        Some(Box::pin(run(Arc::clone(&self.0[position].1), start, shared, scope, executor, downloads)))
     }
 }
 
@@ -138,6 +140,7 @@ async fn run(
     mut start: WorkerStart,
     shared: Arc<Shared>,
     scope: Scope,
+    executor: Executor,
     downloads: Arc<Downloads>,
 ) -> Returned {
     let parsed = tokio::select! {
@@ -166,8 +169,16 @@ async fn run(
         traceparent: traceparent.clone(),
         headers: payload.headers.take().unwrap_or_default(),
         failed_task: start.failure.map(|task| FailedTask::new(*task)),
+        nominal: start.nominal,
     };
-    let context = Context { shared: Arc::clone(&shared), details: Arc::new(details), scope };
+    // This reference keeps the children running if the handler drops its context.
+    let children = Arc::new(Children::new(&scope, Some(executor)));
+    let context = Context {
+        shared: Arc::clone(&shared),
+        details: Arc::new(details),
+        scope,
+        children: Arc::clone(&children),
+    };
     let handled = TRACEPARENT.scope(traceparent, async { handler(context, payload).await });
     ATTEMPT.scope(shared, handled.instrument(span)).await
 }

@@ -28,13 +28,14 @@ impl fmt::Debug for OnHang {
 
 async fn connect(client: Client, options: Options, OnHang(on_hang): OnHang) -> Result<Session, Error> {
     options.check()?;
+    let rpc = client.rpc()?;
     if options.handlers.is_empty() || options.slots == 0 {
         return Err(Error::invalid("a worker needs at least one handler, and a concurrency of at least 1"));
     }
     let on_overrun =
         move |what: &str| on_hang(&format!("{what} did not stop before the worker's lease expired"));
     let executor = Executor::start(Arc::clone(&options.clock), Box::new(on_overrun)).map_err(system_error)?;
-    let links = crate::remote::links(client.rpc(), Incarnation::from_u128(rand::random()));
+    let links = crate::remote::links(rpc, Incarnation::from_u128(rand::random()));
     Session::connect(options, executor, links, START_TIMEOUT).await
 }
 
@@ -73,6 +74,7 @@ mod machine {
     use crate::error::{Error, ErrorKind};
     use crate::handler::Handlers;
     use crate::kind::Kind;
+    use crate::monitor::Monitor;
     use crate::session::{Session, Shutdown};
 
     /// Runs handlers for the tasks of a cluster.
@@ -132,6 +134,7 @@ mod machine {
                 stop_grace: shutdown.grace,
                 handlers: Handlers::default(),
                 clock: BootClock::shared(),
+                monitor: Monitor::default(),
             };
             let on_hang = OnHang(Box::new(|reason| executor::terminate(reason)));
             Self { shutdown, phase: Booting { client, options, on_hang } }
@@ -207,6 +210,11 @@ mod machine {
         pub fn on_hang(mut self, policy: impl Fn(&str) + Send + Sync + 'static) -> Self {
             self.phase.on_hang = OnHang(Box::new(policy));
             self
+        }
+
+        /// Returns a handle that reads the worker's health and counters, also after the worker has started.
+        pub fn monitor(&self) -> Monitor {
+            self.phase.options.monitor.clone()
         }
 
         /// Connects to the cluster, and runs tasks in the background.

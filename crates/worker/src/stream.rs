@@ -1,20 +1,19 @@
 //! Follows the stream of a task.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use proto::TaskId;
 use proto::output::{self, CURSOR_BYTES_MAX, EventKind, StreamPosition};
 use proto::task::TaskState;
 
+use crate::client::Client;
 use crate::error::Error;
-use crate::waits::Waits;
 
 /// A reader of the text that a task [writes](crate::Context::write). It requests more events only when it has
 /// returned the previous ones, so a slow consumer costs no memory and delays no other reader.
 #[derive(Debug)]
 pub struct StreamReader {
-    waits: Arc<Waits>,
+    client: Client,
     /// The position after `events`.
     position: StreamPosition,
     events: VecDeque<StreamEvent>,
@@ -59,9 +58,9 @@ pub enum StreamEventKind {
 }
 
 impl StreamReader {
-    pub(crate) fn new(waits: Arc<Waits>, id: TaskId, after: Option<&str>) -> Self {
+    pub(crate) fn new(client: Client, id: TaskId, after: Option<&str>) -> Self {
         let after = after.filter(|cursor| !cursor.is_empty()).map(str::to_owned);
-        Self { waits, position: StreamPosition { id, after }, events: VecDeque::new(), has_ended: false }
+        Self { client, position: StreamPosition { id, after }, events: VecDeque::new(), has_ended: false }
     }
 
     /// Waits for the next event. Returns `None` after [`StreamEventKind::End`]. The wait continues through
@@ -79,7 +78,7 @@ impl StreamReader {
             return Err(Error::invalid(format!("invalid cursor: it exceeds {CURSOR_BYTES_MAX} bytes")));
         }
         while self.events.is_empty() && !self.has_ended {
-            let page = self.waits.next_page(&self.position).await?;
+            let page = self.client.waits()?.next_page(&self.position).await?;
             if let Some(cursor) = page.cursor.or_else(|| Some(page.events.last()?.cursor.clone())) {
                 self.position.after = Some(cursor);
             }

@@ -1,7 +1,10 @@
 //! The rules of the protocol that a real leader rarely exercises. The test acts as the leader.
 
+mod children;
+mod monitor;
 mod output;
 mod storage;
+mod test_client;
 mod values;
 
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use self::storage::Storage;
-use crate::{Context, Failure, Handlers, Kind, Link, Links, Options, Session};
+use crate::{Context, Failure, Handlers, Kind, Link, Links, Monitor, Options, Session};
 
 /// Returns a text of this length, or else waits for its cancellation.
 #[derive(Serialize, Deserialize)]
@@ -51,6 +54,7 @@ struct Leader {
     requests: mpsc::UnboundedReceiver<Exchange>,
     writes: output::Writes,
     session: Session,
+    monitor: Monitor,
     storage: Storage,
     worker: &'static str,
 }
@@ -63,6 +67,8 @@ impl Leader {
         handlers.add(work);
         handlers.add(values::measure);
         handlers.add(output::talk);
+        handlers.add(children::parent);
+        let monitor = Monitor::default();
         let clock = BootClock::shared();
         let executor = executor::Executor::start(Arc::clone(&clock), Box::new(|_| {})).unwrap();
         let options = Options {
@@ -72,12 +78,13 @@ impl Leader {
             stop_grace: Duration::from_secs(1),
             handlers,
             clock,
+            monitor: monitor.clone(),
         };
         let storage = Storage::default();
         let (output, writes) = output::link();
         let links = Links { sync: link, output, transfers: storage.transfers() };
         let session = Session::start(options, executor, links);
-        Self { requests, writes, session, storage, worker: "w-1" }
+        Self { requests, writes, session, monitor, storage, worker: "w-1" }
     }
 
     fn renewal(&self) -> SyncResponse {

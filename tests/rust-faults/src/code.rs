@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use rust_faults::journal::Writer;
+use rust_faults::journal::{self, Writer};
 use rust_faults::{Behavior, LEADER, PANIC_FILE, RELEASE_FILE, Work};
 use taskd::service::{self, Service, TaskError};
 use taskd::{Leadership, worker};
@@ -74,6 +74,16 @@ impl Context {
                     panic!("injected panic");
                 };
                 tokio::join!(self.block_thread(journal), panic);
+            }
+            Behavior::RunsSubprocess => {
+                let Self::Handler(context) = self else { bail!("only a handler has subprocesses") };
+                let script = format!(
+                    r#"trap '' TERM
+                    until [ -e {RELEASE_FILE} ]; do printf %s "$0" >>{} || exit; sleep 0.05; done &
+                    wait"#,
+                    journal::FILE
+                );
+                context.command("sh")?.args(["-c", &script, journal.record()]).status().await?;
             }
         }
         Ok(())

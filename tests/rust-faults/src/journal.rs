@@ -29,6 +29,11 @@ impl Writer {
         writer
     }
 
+    /// Returns the text that [`tick`](Self::tick) appends, for a subprocess.
+    pub fn record(&self) -> &str {
+        &self.record
+    }
+
     /// Records that the code is still running.
     pub fn tick(&self) {
         (&self.file).write_all(self.record.as_bytes()).expect("the journal is writable");

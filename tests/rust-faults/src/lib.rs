@@ -34,6 +34,8 @@ pub enum Behavior {
     BlocksThread,
     /// Starts such a thread, and panics while it is running.
     Panics,
+    /// Waits for a subprocess whose child ignores SIGTERM. Only for a handler.
+    RunsSubprocess,
 }
 
 /// The payload of the handler and of the service. Their output is the number of the attempt.

@@ -15,11 +15,10 @@ NOT_FOR_RUST = {
     "worker_takes_only_the_selected_queues": "the worker has no queues; its handlers select its kinds",
     # isolation
     "thousand_healthy_tasks_succeed_among_bad_ones": "no supervisor replaces a crashed or leaking process",
-    "only_the_crashing_task_uses_up_retries": "no supervisor attributes a crash to a task",
+    "only_the_crashing_task_uses_up_retries": "the leader attributes a crash; see `handlers/crashes.rs`",
     "task_is_killed_for_a_neighbor_at_most_once": "a timeout kills no process",
     "unrepeatable_task_never_shares_a_process": "all handlers share one process",
     "unrepeatable_task_gets_an_unused_process": "all handlers share one process",
-    "failed_attempt_takes_its_subprocess_along": "no supervisor kills a process group",
     "processes_are_recycled_by_task_count_and_memory": "there is no process pool",
     # stopping
     "killed_supervisor_takes_its_handlers_along": "there is no supervisor",

@@ -54,6 +54,13 @@ def rust_calls_sdk(site: Site) -> None:
     assert "authorize" in task["traceback"]
 
 
+@sdk_case
+def rust_client_starts_a_trace(site: Site) -> None:
+    traceparent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+    _, kind, *_, received = Client(site.clients[site.sdk], RUST).run("trace", site.sdk, traceparent)
+    assert (kind, received) == (f"{site.sdk}.describe", traceparent)
+
+
 @rust_case
 def job_passes_parameters_and_results(site: Site) -> None:
     assert site.shared.result(site.shared.submit_job("rust-sum", first=7)) == {"total": 13}

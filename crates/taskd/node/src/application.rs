@@ -46,6 +46,7 @@ impl Registered {
             stop_grace: config.tasks.kill_grace,
             handlers,
             clock: Arc::clone(clock),
+            monitor: worker::Monitor::default(),
         });
         worker.iter().try_for_each(worker::Options::check).map_err(io::Error::other)?;
         let executor = Executor::start(Arc::clone(clock), on_overrun)?;

@@ -1,10 +1,14 @@
 //! Typed handlers and leader services, with a node in this process.
 
 mod connection_file;
+mod crashes;
 mod failed_stop;
 mod fake_node;
 mod identity;
+mod link;
 mod output;
+mod production;
+mod stop;
 mod values;
 
 use std::error::Error;
@@ -75,12 +79,21 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 }
 
 async fn start(dir: &Path, register: impl FnOnce(Builder) -> Builder) -> (NodeHandle, Client) {
+    // A task that waits for a lease to expire fails its test.
+    start_with(dir, 4 * SOON, register).await
+}
+
+async fn start_with(
+    dir: &Path,
+    lease: Duration,
+    register: impl FnOnce(Builder) -> Builder,
+) -> (NodeHandle, Client) {
     let mut config = Config::embedded("n1".parse().unwrap());
     config.node.data_dir = dir.to_owned();
     config.node.listen = "127.0.0.1:0".parse().unwrap();
     config.coordination.embedded_listen = "127.0.0.1:0".parse().unwrap();
-    // A task that waits for a lease to expire fails its test.
-    config.tasks.fence_after = 4 * SOON;
+    config.tasks.fence_after = lease;
+    config.tasks.heartbeat = config.tasks.heartbeat.min(lease / 10);
     config.stop.deadline = Duration::from_secs(10);
     let mut node = register(Node::builder(config)).start().await.unwrap();
     soon(node.ready()).await;
@@ -110,6 +123,28 @@ async fn a_handler_runs_without_a_cluster() {
     let context = Context::for_test().with_cancellation(token);
     assert!(resume(context.clone(), Resume).await.is_err());
     assert_eq!(context.last_checkpoint(), Ok(Some(7)));
+}
+
+#[tokio::test]
+async fn a_handler_receives_the_nominal_time_of_its_schedule() {
+    let dir = tempfile::tempdir().unwrap();
+    let (sender, mut times) = tokio::sync::mpsc::channel(1);
+    let report = move |context: Context, _: Resume| {
+        let _ = sender.try_send(context.nominal_time().cloned());
+        async { anyhow::Ok(0) }
+    };
+    let (mut node, _) = start(dir.path(), |node| node.handler(report)).await;
+    let mut task = proto::task::TaskSpec::new(Resume::NAME, br#"{"args":[]}"#.to_vec());
+    task.rules.get_or_insert_default().worker = true;
+    let mut spec = Box::new(proto::schedule::ScheduleSpec::new("* * * * * *", task));
+    spec.zone = "Asia/Tokyo".to_owned();
+    let (name, id) = ("report".parse().unwrap(), proto::ScheduleId::from_u128(1));
+    let add = proto::schedule::ScheduleOrder::Add { name, id, spec, replace: false };
+    let admin = taskd::client::Client::new(node.address().parse().unwrap());
+    admin.schedule_order(add).await.unwrap();
+    let nominal = soon(times.recv()).await.unwrap().unwrap();
+    assert_eq!((&*nominal.zone, nominal.date()), ("Asia/Tokyo", &nominal.local_time[..10]));
+    node.stop().await;
 }
 
 #[tokio::test]

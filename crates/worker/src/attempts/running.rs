@@ -117,6 +117,8 @@ pub(super) struct Running {
     pub(super) delivered: Mark,
     /// The reports in the latest request.
     pub(super) sent: Option<Mark>,
+    /// True once the worker's counters include the attempt.
+    pub(super) is_counted: bool,
 }
 
 impl Running {

@@ -34,10 +34,12 @@
 //! | define a task | [`Kind`], with the options of [`Task`] |
 //! | submit tasks and wait for results | [`Client`] and [`Handle`] |
 //! | write a handler | [`Context`] and [`Failure`] |
+//! | start subprocesses and concurrent futures | [`Context::command`] and [`Context::spawn`] |
 //! | stream text to a client | [`Context::write`] and [`Handle::stream`] |
 //! | show logs to operators | [`log_writer`] |
 //! | run handlers | [`Worker`], or `Builder::handler` of the crate `taskd` |
-//! | test a handler | [`Context::for_test`] |
+//! | check a worker's health, and trace tasks | [`Monitor`] and [`Client::with_traceparent`] |
+//! | test without a cluster | [`Context::for_test`] and [`Client::for_test`] |
 //!
 //! Code that compiles with one release compiles with every later release.
 
@@ -45,11 +47,13 @@
 
 pub use client::Task;
 pub use proto::TaskId;
+pub use proto::schedule::NominalTime;
 pub use proto::task::{Condition, LostPolicy, Rate, TaskState, TaskView};
 pub use tokio_util::sync::CancellationToken;
 pub use worker::{
-    Booting, Client, Context, Draining, Error, ErrorKind, FailedTask, Failure, Handle, Kind, Running,
-    Stopped, StreamEvent, StreamEventKind, StreamReader, Worker, log_writer,
+    BatchError, Booting, Client, Context, Draining, Error, ErrorKind, FailedTask, Failure, Handle, Kind,
+    Monitor, Running, Spawned, Status, Stopped, StreamEvent, StreamEventKind, StreamReader, Submission,
+    Worker, log_writer,
 };
 
 // Compiles the examples of the guide as doctests.

@@ -7,7 +7,7 @@ mod cluster;
 mod scenario;
 
 use anyhow::Result;
-use rust_faults::Behavior::{BlocksFuture, BlocksThread, Panics};
+use rust_faults::Behavior::{BlocksFuture, BlocksThread, Panics, RunsSubprocess};
 use rust_faults::{SERVICE_KIND, Work};
 use taskd::worker::Kind;
 
@@ -68,7 +68,7 @@ async fn stopped_worker_exits_for_a_blocked_handler() -> Result<()> {
 
 #[tokio::test]
 async fn killed_leader_is_replaced() -> Result<()> {
-    let blocked = [(Handler, BlocksThread), (Service, BlocksFuture)];
+    let blocked = [(Handler, BlocksThread), (Handler, RunsSubprocess), (Service, BlocksFuture)];
     let mut scenario = Scenario::start(Victim::Leader, &blocked).await?;
     scenario.kill()?;
     scenario.expect_takeover().await;
@@ -77,7 +77,8 @@ async fn killed_leader_is_replaced() -> Result<()> {
 
 #[tokio::test]
 async fn killed_worker_is_replaced() -> Result<()> {
-    let mut scenario = Scenario::start(Victim::Worker, &[(Handler, BlocksFuture)]).await?;
+    let blocked = [(Handler, BlocksFuture), (Handler, RunsSubprocess)];
+    let mut scenario = Scenario::start(Victim::Worker, &blocked).await?;
     scenario.kill()?;
     scenario.expect_takeover().await;
     scenario.finish().await
@@ -158,7 +159,7 @@ async fn partitioned_follower_exits_for_a_thread_after_a_panic() -> Result<()> {
 
 #[tokio::test]
 async fn partitioned_worker_ends_code_that_yields() -> Result<()> {
-    let scenario = Scenario::start(Victim::Worker, &[]).await?;
+    let scenario = Scenario::start(Victim::Worker, &[(Handler, RunsSubprocess)]).await?;
     scenario.partition(Unreachable::Peers);
     scenario.expect_takeover().await;
     scenario.finish().await

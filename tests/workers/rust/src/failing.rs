@@ -15,6 +15,7 @@ kind!("rust.charge" => (), struct Charge { text: String, count: usize });
 kind!("rust.postpone" => Finished, struct Postpone(String););
 kind!("rust.snooze" => Finished, struct Snooze { times: u32, duration: String });
 kind!("rust.resume" => Checkpoint, struct Resume;);
+kind!("rust.abandon_subprocess" => (), struct AbandonSubprocess;);
 kind!("rust.doomed" => (), struct Doomed { how: String, padding: String });
 kind!("rust.doomed.on_failure" => (), struct Report { how: String, padding: String });
 
@@ -38,6 +39,7 @@ pub(crate) fn register(worker: Worker<Booting>) -> Worker<Booting> {
         .handler(postpone)
         .handler(snooze)
         .handler(resume)
+        .handler(abandon_subprocess)
         .handler(doomed)
         .handler(report)
 }
@@ -72,6 +74,12 @@ async fn resume(context: Context, _: Resume) -> Result<Checkpoint> {
     ensure!(call.number == 1, "try again");
     context.progress(40, "row 1 of ä");
     future::pending().await
+}
+
+/// Fails with the PID of a process that is still running.
+async fn abandon_subprocess(context: Context, _: AbandonSubprocess) -> Result<()> {
+    let child = context.command("sleep")?.arg("100").spawn()?;
+    bail!("{}", child.id().context("the process has exited")?)
 }
 
 async fn doomed(context: Context, request: Doomed) -> Result<()> {
