@@ -11,6 +11,7 @@ mod output;
 mod progress;
 mod purging;
 mod restore;
+mod webhooks;
 mod workers;
 
 use std::collections::VecDeque;

@@ -18,11 +18,11 @@ use self::declare::declare_api;
 use self::describe::{Description, TASKS_MAX, detail, on};
 pub use self::typed_call::{Call, unexpected_response};
 pub use self::types::{
-    ApiError, ApiErrorCode, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Via, Why,
+    ApiError, ApiErrorCode, ApiErrorKind, ListFilter, Outdated, Submission, Submitted, TaskPage, Via, Why,
 };
 use crate::archive::{TrendQuery, Trends};
 use crate::audit::{AuditFilter, AuditPage};
-use crate::backfill::{BackfillPlan, BackfillRequest};
+use crate::backfill::{BackfillPlan, BackfillRequest, Repetition};
 use crate::bulk::{BulkDone, BulkOrder};
 use crate::change::Changes;
 use crate::config::ConfigChange;
@@ -44,6 +44,7 @@ use crate::task::{TaskSpec, TaskView};
 use crate::token::TokenList;
 use crate::value::{MissingValues, Part, Reference, Upload, UploadStep, ValueId};
 use crate::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPage, VipWhy};
+use crate::webhook::DeliveryRequest;
 use crate::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WaitRequest, WaitResponse, WorkerList, WorkerStart,
 };
@@ -155,6 +156,17 @@ declare_api! {
         audit = describe::backfill(name, request), denied = on([name])
     )]
     async fn backfill(via: Via, name: ScheduleName, request: BackfillRequest) -> Result<BackfillPlan, ApiError>;
+
+    /// Runs a schedule's current definition for the time of one of its runs. Repeating the call is safe.
+    #[rpc(
+        RepeatRun, need = OwnSchedule, since = Cluster(Feature::RepeatedTriggers), leader = Schedule,
+        audit = describe::repeat_run(name, request), denied = on([name])
+    )]
+    async fn repeat_run(
+        via: Via,
+        name: ScheduleName,
+        request: Box<Repetition>,
+    ) -> Result<ScheduleDone, ApiError>;
 
     /// Returns the schedule with this name.
     #[rpc(
@@ -536,6 +548,15 @@ declare_api! {
         task(id) = Other("replayed"), audit = None, denied = on([id])
     )]
     async fn replay(via: Via, id: String) -> Result<Box<WorkerStart>, ApiError>;
+
+    /// Starts the job of a webhook, and stores the delivery with the run. Repeating the call is safe. Besides
+    /// operators, only that webhook can make this call.
+    #[rpc(
+        DeliverWebhook, need = Operate, since = Cluster(Feature::Webhooks), leader = Write,
+        audit = on([request.id.to_string(), request.job.to_string()])
+            .detail(format!("webhook {:.64}", request.delivery.webhook))
+    )]
+    async fn deliver_webhook(via: Via, request: Box<DeliveryRequest>) -> Result<Submitted, ApiError>;
 
     /// Begins, continues, finishes or aborts the upload of a [large value](crate::value). Repeating the call
     /// is safe.

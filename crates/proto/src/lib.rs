@@ -53,6 +53,7 @@ pub mod task;
 pub mod token;
 pub mod value;
 pub mod vip;
+pub mod webhook;
 pub mod worker;
 pub mod workflow;
 

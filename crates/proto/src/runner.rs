@@ -87,6 +87,12 @@ pub struct StartContext {
     /// The directory that the command shares with the other steps of its run. Requires feature level 4.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workspace: Option<crate::job::Workspace>,
+    /// The body of the webhook delivery that has started the command's run. Requires feature level 7.
+    #[serde(skip_serializing_if = "Option::is_none", with = "serde_bytes")]
+    pub webhook_body: Option<Vec<u8>>,
+    /// The exit codes after which a polling command is repeated, and its output is not archived.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_yet_codes: Vec<i32>,
 }
 
 /// Reply to one [`Start`].

@@ -29,8 +29,10 @@ const INPUTS_VARIABLE: &str = "TASKD_INPUTS_FILE";
 const RESULT_VARIABLE: &str = "TASKD_RESULT_FILE";
 /// Environment variable with the path of the run's workspace.
 const WORKSPACE_VARIABLE: &str = "TASKD_WORKSPACE";
+/// Environment variable with the path of the file that contains the body of a webhook's delivery.
+const WEBHOOK_VARIABLE: &str = "TASKD_WEBHOOK_FILE";
 /// Variables that only the runner sets.
-const RESERVED: [&str; 10] = [
+const RESERVED: [&str; 11] = [
     "TASKD_TASK_ID",
     "TASKD_ATTEMPT",
     "TASKD_ATTEMPT_DIR",
@@ -41,10 +43,12 @@ const RESERVED: [&str; 10] = [
     INPUTS_VARIABLE,
     RESULT_VARIABLE,
     WORKSPACE_VARIABLE,
+    WEBHOOK_VARIABLE,
 ];
 
 const INPUTS_FILE: &str = "inputs.json";
 const RESULT_FILE: &str = "result";
+const WEBHOOK_FILE: &str = "webhook";
 
 /// The lowest descriptor that shell scripts do not use for their own redirections.
 const UNUSED_DESCRIPTOR_MIN: i32 = 10;
@@ -69,6 +73,8 @@ pub(crate) struct ContextFiles {
     /// The directory that contains the files. It is removed with the attempt's working directory.
     pub(crate) dir: PathBuf,
     pub(crate) has_inputs: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_webhook_body: bool,
     pub(crate) wants_result: bool,
     /// The format of the standard output, if that is the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,12 +94,18 @@ pub(crate) struct Opened {
 impl ContextFiles {
     /// Creates the directory and the inputs. The task creates the result file, so that an empty list differs from no result.
     /// `owner` has the task's user and group IDs if they are not the daemon's. Blocking.
-    pub(crate) fn create(&self, inputs: Option<&str>, owner: Option<(u32, u32)>) -> io::Result<()> {
+    pub(crate) fn create(
+        &self,
+        inputs: Option<&str>,
+        webhook_body: Option<&[u8]>,
+        owner: Option<(u32, u32)>,
+    ) -> io::Result<()> {
         let (user, group) = owner.unzip();
         DirBuilder::new().mode(0o700).create(&self.dir)?;
-        if let Some(inputs) = inputs {
-            let mut file = store::create(&self.dir.join(INPUTS_FILE))?;
-            file.write_all(inputs.as_bytes())?;
+        for (name, content) in [(INPUTS_FILE, inputs.map(str::as_bytes)), (WEBHOOK_FILE, webhook_body)] {
+            let Some(content) = content else { continue };
+            let mut file = store::create(&self.dir.join(name))?;
+            file.write_all(content)?;
             file.set_permissions(Permissions::from_mode(0o400))?;
             fchown(&file, user, group)?;
         }
@@ -123,6 +135,7 @@ impl ContextFiles {
             self.workspace.as_ref().map(|it| (WORKSPACE_VARIABLE, reachable(&it.path, &opened.workspace)));
         let files = [
             (self.has_inputs, INPUTS_VARIABLE, INPUTS_FILE),
+            (self.has_webhook_body, WEBHOOK_VARIABLE, WEBHOOK_FILE),
             (self.wants_result && self.capture.is_none(), RESULT_VARIABLE, RESULT_FILE),
         ];
         let files = files.into_iter().filter(|(exists, ..)| *exists);

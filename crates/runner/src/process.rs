@@ -107,6 +107,8 @@ struct Input {
     stdin: Option<String>,
     /// The results of the preceding steps.
     inputs: Option<String>,
+    /// The body of the delivery that has started the run.
+    webhook_body: Option<Vec<u8>>,
 }
 
 /// Runs an attempt until its whole process tree has exited.
@@ -131,7 +133,16 @@ pub(crate) async fn run(
         is_standalone,
         reports,
     } = params;
-    let StartContext { variables, inputs, wants_result, capture, wants_tail, workspace } = context;
+    let StartContext {
+        variables,
+        inputs,
+        wants_result,
+        capture,
+        wants_tail,
+        workspace,
+        webhook_body,
+        not_yet_codes: _,
+    } = context;
     let clock = Arc::clone(&control.clock);
     let mut acquiring = std::pin::pin!(Arc::clone(&shims.starting).acquire_owned());
     let permit = loop {
@@ -183,9 +194,11 @@ pub(crate) async fn run(
     let pid_namespace = shims.pid_namespace && task_options.pid_namespace.is_auto();
     let pids = pid_namespace.then(|| shims.pids.allocate());
     let has_inputs = inputs.is_some();
-    let context = (has_inputs || wants_result).then(|| ContextFiles {
+    let has_webhook_body = webhook_body.is_some();
+    let context = (has_inputs || has_webhook_body || wants_result).then(|| ContextFiles {
         dir: dir.join(store::CONTEXT),
         has_inputs,
+        has_webhook_body,
         wants_result,
         capture,
         workspace: workspace_dir,
@@ -229,7 +242,7 @@ pub(crate) async fn run(
     let claim = Claim::default();
     let mut launching = std::pin::pin!({
         let (shims, dir, claim) = (Arc::clone(&shims), dir.clone(), claim.clone());
-        let (input, user) = (Input { stdin: process.stdin, inputs }, process.user);
+        let (input, user) = (Input { stdin: process.stdin, inputs, webhook_body }, process.user);
         try_blocking(move || {
             // The thread retains the permit if the start is withdrawn, which bounds the threads that a hung disk blocks.
             let _permit = permit;
@@ -356,7 +369,7 @@ fn prepare(
         store::create(file)?.write_all(stdin.as_bytes())?;
     }
     if let Some(context) = &order.task.context {
-        context.create(input.inputs.as_deref(), order.task.stage.identity)?;
+        context.create(input.inputs.as_deref(), input.webhook_body.as_deref(), order.task.stage.identity)?;
     }
     store::write_new(&dir.join(store::START), &order)?;
     let listener = leftovers::listen(dir)?;

@@ -45,6 +45,12 @@ impl Audited for Vec<Submitted> {
     }
 }
 
+impl Audited for Submitted {
+    fn succeeded(&self) -> Outcome {
+        submission(std::slice::from_ref(self))
+    }
+}
+
 impl Audited for TaskView {
     fn succeeded(&self) -> Outcome {
         done([Some(self.id.to_string()), self.spec.name.clone()].into_iter().flatten().collect(), None)

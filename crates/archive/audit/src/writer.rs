@@ -317,7 +317,7 @@ fn write_out(shared: &Shared, mut commands: Files, mut submissions: Files) {
 
 /// Returns true for the frequent entries: accepted submissions and the starts of worker sessions.
 fn is_submission(entry: &AuditEntry) -> bool {
-    matches!(entry.call.as_str(), "submit" | "send_or_start" | "worker_sync")
+    matches!(entry.call.as_str(), "submit" | "send_or_start" | "deliver_webhook" | "worker_sync")
         && entry.answer != AuditAnswer::Refused
 }
 

@@ -6,6 +6,7 @@ use jobs::Input;
 use proto::runner::StartContext;
 use proto::schedule::Origin;
 use proto::task::TaskState;
+use proto::webhook::Delivery;
 use proto::worker::{TaskResult, Unavailable};
 use task_engine::Engine;
 use task_store::Task;
@@ -22,6 +23,11 @@ impl Runs {
             set("SCHEDULE", schedule.to_string());
             set("TICK", cron::rfc3339(*tick_ms));
             set("TICK_EPOCH", (tick_ms / 1_000).to_string());
+        }
+        if let Some(nominal) = task_engine::nominal_time(engine.db(), task) {
+            set("DATE", nominal.date().to_owned());
+            set("LOCAL_TIME", nominal.local_time);
+            set("TZ", nominal.zone);
         }
         if let Some(of) = task.step_of() {
             set("RUN_ID", of.run.to_string());
@@ -40,6 +46,11 @@ impl Runs {
                 set("ITEM_INDEX", index.to_string());
             }
         }
+        let delivery = task.step_of().and_then(|of| engine.db().delivery(of.run));
+        if let Some(Delivery { webhook, event, .. }) = &delivery {
+            set("WEBHOOK", webhook.clone());
+            set("WEBHOOK_EVENT", event.clone().unwrap_or_default());
+        }
         let step = task.step_of().and_then(|of| {
             let run = self.active.get(&of.run)?.run_of(of)?;
             run.job().steps.get(run.step_id(&of.step)?)
@@ -50,7 +61,11 @@ impl Runs {
             inputs: self.step_inputs(engine, task).map(Input::to_json),
             wants_result: task.step_of().is_some(),
             wants_tail: false,
+            webhook_body: delivery.map(|delivery| delivery.body),
             workspace: task.step_of().and_then(|of| workspace(engine, self.active.get(&of.run)?, task)),
+            not_yet_codes: proto::task::poll::not_yet_codes(&task.spec)
+                .filter(|_| !task.is_last_check())
+                .collect(),
         }
     }
 

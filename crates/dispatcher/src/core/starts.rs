@@ -122,5 +122,6 @@ impl Core {
 }
 
 fn context_bytes(context: &StartContext) -> usize {
-    context.variables.values().chain(&context.inputs).map(String::len).sum()
+    let texts: usize = context.variables.values().chain(&context.inputs).map(String::len).sum();
+    texts + context.webhook_body.as_ref().map_or(0, Vec::len)
 }

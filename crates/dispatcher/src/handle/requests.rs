@@ -30,6 +30,9 @@ impl Handle {
             }
             Request::ScheduleOrder { order, .. } => Response::ScheduleOrder(self.schedule_order(order).await),
             Request::Backfill { name, request, .. } => Response::Backfill(self.backfill(name, request).await),
+            Request::RepeatRun { name, request, .. } => {
+                Response::RepeatRun(self.repeat_run(name, *request).await)
+            }
             Request::Schedule { name, .. } => Response::Schedule(self.schedule(name).await),
             Request::Schedules { after, .. } => Response::Schedules(self.schedules(after).await),
             Request::Operate { order, .. } => Response::Operate(self.operate(order).await),
@@ -78,6 +81,9 @@ impl Handle {
                 })
                 .await,
             ),
+            Request::DeliverWebhook { request, .. } => {
+                Response::DeliverWebhook(self.change(move |driver, now| driver.deliver(now, &request)).await)
+            }
             Request::Replay { id, .. } => Response::Replay(self.replay(id).await),
             Request::Wake { id, step, .. } => Response::Wake(
                 self.change(move |driver, now| driver.core.wake(now, &id, step.as_deref())).await,

@@ -4,6 +4,7 @@ mod accounts;
 mod ages;
 mod aliases;
 mod budget;
+mod deliveries;
 mod entries;
 mod events;
 mod failures;
@@ -132,6 +133,7 @@ pub struct Database {
     /// Schedules by the key of their record in the log.
     schedules: BTreeMap<u128, Schedule>,
     schedule_names: BTreeMap<ScheduleName, u128>,
+    job_zones: schedules::JobZones,
     unfinished_runs: UnfinishedRuns,
     schedules_dirty: BTreeSet<u128>,
     schedules_buried: Vec<(u128, u64)>,

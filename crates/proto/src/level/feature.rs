@@ -142,15 +142,26 @@ features! {
     /// An earlier release would drop the time, so that the wait would never end.
     AbsoluteDeadlines = 7, "sleeps and timeouts that end at a point in time";
     ClockMajorities = 7, "comparisons of the nodes' clocks";
+    /// An earlier release would assign the command to a node without the file, and its runner rejects it.
+    EnvFiles = 7, "files of variables (env_file)";
+    /// Earlier releases reject the key, and would keep their previous virtual IPs.
+    DateParameters = 7, "parameters with the key from";
     /// An earlier release would pass a reference to a handler, and would not protect its value.
     LargeValues = 7, "payloads and results above 256 KiB";
     /// An earlier release would drop the sizes of the output, so that readers could not detect a gap.
     LiveOutput = 7, "live logs and streams of handlers";
+    /// An earlier release would drop the options, so that the first check would fail the task.
+    Polling = 7, "commands that poll (poll_timeout)";
     QuorumPortProbes = 7, "probes of ZooKeeper's quorum and election ports";
+    RepeatedTriggers = 7, "triggers that repeat a run (--again)";
     /// Earlier releases reject the key, and would keep their previous virtual IPs.
     RetriedHooks = 7, "hooks with the key retry";
+    /// An earlier release would drop the suspicion, so that a crashing task would keep its retries.
+    Suspects = 7, "suspects of crashed workers";
     /// An earlier release would not stop the removed steps before it repeats them.
     SuspendedRetries = 7, "forced retries of suspended workflows";
+    /// An earlier release would not pass the delivery to the steps.
+    Webhooks = 7, "incoming webhooks";
 }
 
 impl Feature {
@@ -201,7 +212,7 @@ mod tests {
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
         (6, &[BulkAuditFiles, CompactBoots, CompressedSegments, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SearchFilters, SendOrStart, WorkflowStartTimes]),
-        (7, &[AbsoluteDeadlines, ClockMajorities, LargeValues, LiveOutput, QuorumPortProbes, RetriedHooks, SuspendedRetries]),
+        (7, &[AbsoluteDeadlines, ClockMajorities, EnvFiles, DateParameters, LargeValues, LiveOutput, Polling, QuorumPortProbes, RepeatedTriggers, RetriedHooks, Suspects, SuspendedRetries, Webhooks]),
     ];
 
     #[test]

@@ -27,6 +27,8 @@ async fn start_capturing(node: &Node, n: u128, script: &str, capture: Option<Cap
         capture,
         wants_tail: true,
         workspace: None,
+        not_yet_codes: Vec::new(),
+        webhook_body: None,
     };
     let start =
         Start { attempt: attempt(n), spec: sh(script), checkpoint: None, context: Some(context.into()) };

@@ -80,7 +80,8 @@ impl Own {
         let tasks: Vec<_> =
             task_users.iter().filter_map(|user| user.account.clone().ok().flatten()).collect();
         let rules = config.access.file.as_deref().and_then(|file| Rules::load(file).ok());
-        let has_submitters = config.exec.allow && rules.is_some_and(|rules| rules.has_submitters());
+        let has_submitters = config.exec.allow && rules.as_ref().is_some_and(Rules::has_submitters);
+        let mut webhooks = rules.map(|rules| rules.webhooks().clone()).unwrap_or_default();
 
         let dir = self.daemon.as_ref().map_or(&config.node.data_dir, |daemon| &daemon.data_dir);
         let mut paths: Vec<_> = settings.file.iter().map(|file| Protected::new(Kind::Config, file)).collect();
@@ -90,11 +91,21 @@ impl Own {
         if settings.is_known() || self.directory.is_some() {
             paths.extend(protected::of_data(dir, self.is_managed(dir)));
         }
+        paths.extend(webhooks.secret_files().map(|file| Protected::new(Kind::WebhookSecret, file)));
         paths.extend(self.unit.iter().flat_map(protected::of_unit));
         let variable =
             |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         paths.extend(protected::of_commands(variable));
+        let has_webhooks = webhooks.secret_files().next().is_some();
+        let of_webhooks = has_webhooks.then(|| {
+            let unusable = webhooks.read_secrets(config.exec.secrets.as_deref());
+            let named = tasks.iter().find(|user| user.uid == 0 || node.is_some_and(|it| it.0 == user.uid));
+            let is_root = config.exec.allow && self.default_user(config).is_some_and(|name| name == "root");
+            let privileged = named.map(|user| user.name.as_str()).or(is_root.then_some("root"));
+            checks::webhooks::webhooks(&unusable, privileged)
+        });
         Report::all([
+            of_webhooks.unwrap_or_default(),
             checks::exec::users(&task_users, node, has_submitters),
             checks::permissions::permissions(&permissions::read(paths), Users { node, tasks: &tasks }),
         ])

@@ -31,6 +31,7 @@ pub(crate) enum Kind {
     Archive,
     Secrets,
     Secret,
+    WebhookSecret,
     Data,
     /// The directory of attempts.
     Runner,
@@ -59,6 +60,7 @@ impl Kind {
             Self::ArchiveKey => "the archive's credentials",
             Self::Archive => "the archive",
             Self::Secrets | Self::Secret => "the task secrets",
+            Self::WebhookSecret => "the secrets of webhooks",
             Self::Data | Self::Runner | Self::Records | Self::Record => "the node's data",
             Self::Socket => "the node's socket",
             Self::Hook => "the virtual IP hooks",

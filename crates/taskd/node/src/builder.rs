@@ -308,7 +308,7 @@ impl Builder {
         data_dir.settle_access(&mut config.access).map_err(StartError::DataDir)?;
         let archive = archiving::Settings::choose(&config, data_dir.path())
             .map_err(|problem| StartError::Config(vec![problem]))?;
-        let rules = guard::Mode::of(&config.access).map_err(|error| {
+        let rules = guard::Mode::of(&config.access, config.exec.secrets.as_deref()).map_err(|error| {
             StartError::Config(vec![Problem::at("access.file", text::with_causes(&error))])
         })?;
         let shim = match shim {

@@ -69,25 +69,25 @@ impl Reloader {
         let (before, after) = (leaves(&running), leaves(&new));
         let was_open = *self.gate.mode() == Mode::Open;
         let mut reloaded = Reloaded::default();
-        let access =
-            match Mode::of(&new.access).map(|mode| self.reload_access(mode, runs_as_root(&running.exec))) {
-                Ok(None) => true,
-                Ok(Some(Ok(line))) => {
-                    reloaded.now.push(line);
-                    true
-                }
-                Ok(Some(Err(line))) => {
-                    reloaded.at_next_start.push(line);
-                    false
-                }
-                Err(error) => {
-                    tracing::error!(
-                        "cannot reload the access rules; keeping the current ones: {}",
-                        text::with_causes(&error)
-                    );
-                    false
-                }
-            };
+        let mode = Mode::of(&new.access, running.exec.secrets.as_deref());
+        let access = match mode.map(|mode| self.reload_access(mode, runs_as_root(&running.exec))) {
+            Ok(None) => true,
+            Ok(Some(Ok(line))) => {
+                reloaded.now.push(line);
+                true
+            }
+            Ok(Some(Err(line))) => {
+                reloaded.at_next_start.push(line);
+                false
+            }
+            Err(error) => {
+                tracing::error!(
+                    "cannot reload the access rules; keeping the current ones: {}",
+                    text::with_causes(&error)
+                );
+                false
+            }
+        };
         if new.coordination.embedded && was_open != (*self.gate.mode() == Mode::Open) {
             reloaded.at_next_start.push("access to the embedded keeper's port".to_owned());
         }

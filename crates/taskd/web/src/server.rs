@@ -29,6 +29,7 @@ use crate::backend::Backend;
 use crate::browser::{self, Names};
 use crate::caller::Caller;
 use crate::hub::Hub;
+use crate::intake::Intake;
 use crate::long_polls::LongPolls;
 use crate::problem::{ApiResult, Problem};
 use crate::read::{Budgets, Reserved};
@@ -93,6 +94,7 @@ pub struct Server {
     budgets: Budgets,
     unsent_events: Shares,
     transfers: Arc<Transfers>,
+    intake: Intake,
     streams: Streams,
     long_polls: LongPolls,
     hub: Hub,
@@ -114,6 +116,7 @@ pub(crate) struct Site {
     /// The memory for the large responses to reads of streams.
     pub(crate) unsent_events: Shares,
     pub(crate) transfers: Arc<Transfers>,
+    pub(crate) intake: Intake,
     pub(crate) upload: Arc<OpenUpload>,
     /// Set if the last response has switched the connection to RPC.
     pub(crate) upgrade: Arc<Mutex<Option<Upgrade>>>,
@@ -178,6 +181,7 @@ impl Server {
             budgets: Budgets::default(),
             unsent_events: Shares::new(limits.unsent_events_bytes_max),
             transfers: Arc::default(),
+            intake: Intake::default(),
             streams: Streams::new(limits.streams_max),
             long_polls: LongPolls::new(limits),
             hub: Hub::default(),
@@ -231,6 +235,7 @@ impl Server {
             budgets: self.budgets.clone(),
             unsent_events: self.unsent_events.clone(),
             transfers: Arc::clone(&self.transfers),
+            intake: self.intake.clone(),
             upload: Arc::default(),
             upgrade: Arc::default(),
             rejected_body: Arc::default(),

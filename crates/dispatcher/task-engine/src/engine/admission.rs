@@ -161,6 +161,10 @@ impl Engine {
         let mut responses = Vec::with_capacity(submissions.len());
         for (mut submission, body) in submissions {
             let requested_id = submission.id;
+            if submission.spec.rules().repeats.is_none() {
+                // A client may submit a copy of a stored task. For a repetition, the receiving node sets it.
+                submission.spec.nominal = None;
+            }
             for dependency in submission.spec.rules.iter_mut().flat_map(|rules| &mut rules.after) {
                 dependency.task = known.get(&dependency.task).copied().unwrap_or(dependency.task);
             }
@@ -260,7 +264,9 @@ impl Engine {
             spec.name = spec.rules().job.as_ref().map(ToString::to_string);
         }
         let runs_job = spec.rules().job.is_some();
+        let delivery = spec.rules().repeats.and_then(|run| self.db.delivery(run));
         let mut task = Task::new(id, spec, body, now.wall_ms);
+        task.spec.nominal = crate::nominal::own_time(&self.db, &task).map(Box::new);
         match pending_dependencies(&self.db, &task.spec.rules().after) {
             _ if task.gate().is_some() => task.transition(Transition::Block),
             Ok(pending) => {
@@ -274,9 +280,15 @@ impl Engine {
         }
         self.move_large_payload(&mut task);
         self.db.insert(task);
+        if let Some(delivery) = delivery {
+            self.db.put_delivery(id, &delivery);
+        }
         if runs_job {
             // If the job of a schedule no longer exists, the run fails when it tries to start.
             let _ = self.copy_definition(id);
+            if crate::repetition::has_same_params(&self.db, &self.jobs, id) {
+                self.db.note_same_params(id);
+            }
         }
         self.await_start(now, id);
     }
@@ -301,11 +313,12 @@ impl Engine {
     pub(super) fn room_after(&self, room: u64, spec: &TaskSpec, payload_bytes: usize) -> Option<u64> {
         let job = spec.rules().job.as_ref().and_then(|name| self.jobs.definition_bytes(name));
         let definition_bytes = job.map_or(0, |bytes| bytes + payload_bytes as u64);
+        let delivery_bytes = spec.rules().repeats.map_or(0, |run| self.db.delivery_bytes(run));
         self.log_space.admit_bytes(
             &self.db,
             room,
             spec,
-            record_bytes(spec) + payload_bytes as u64 + definition_bytes,
+            record_bytes(spec) + payload_bytes as u64 + definition_bytes + delivery_bytes,
         )
     }
 

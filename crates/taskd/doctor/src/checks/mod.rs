@@ -17,6 +17,7 @@ pub(crate) mod server;
 pub(crate) mod tokens;
 pub(crate) mod unit;
 mod values;
+pub(crate) mod webhooks;
 pub(crate) mod zookeeper;
 
 use crate::report::{Finding, Report};

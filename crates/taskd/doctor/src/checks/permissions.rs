@@ -108,6 +108,7 @@ fn disclosure(kind: Kind) -> Option<(&'static str, &'static str, &'static str)> 
         Kind::ArchiveKey => {
             ("archive-key-readable", " and read or delete the archive", ", then replace the access key")
         }
+        Kind::WebhookSecret => ("secret-readable", " and forge deliveries", ", then replace the secret"),
         Kind::Secret => ("secret-readable", "", ""),
         Kind::Record => ("data-readable", ", including stored tasks or the audit log", ""),
         _ => return None,
@@ -259,7 +260,8 @@ impl Checker<'_> {
         let mut directories = parents.iter().filter(|parent| parent.is_dir);
         // Secret stores commonly protect only the directory. A key is reported wherever it is, because it gets copied.
         let is_exposed = entry.mode & 0o004 != 0
-            && (!matches!(kind, Kind::Secret | Kind::Record) || directories.all(|it| it.mode & 0o001 != 0));
+            && (!matches!(kind, Kind::Secret | Kind::WebhookSecret | Kind::Record)
+                || directories.all(|it| it.mode & 0o001 != 0));
         let (by, who) = if is_exposed {
             ("all users".to_owned(), "any local user")
         } else {
@@ -314,7 +316,16 @@ fn is_read_by_node(kind: Kind) -> bool {
     use Kind::{ArchiveKey, Certificate, Config, Credentials, HttpKey, NodeKey, Rules, Secret, Secrets};
     matches!(
         kind,
-        Config | Rules | Certificate | NodeKey | HttpKey | Credentials | ArchiveKey | Secrets | Secret
+        Config
+            | Rules
+            | Certificate
+            | NodeKey
+            | HttpKey
+            | Credentials
+            | ArchiveKey
+            | Secrets
+            | Secret
+            | Kind::WebhookSecret
     )
 }
 

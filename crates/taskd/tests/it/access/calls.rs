@@ -88,6 +88,14 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
             },
             Operator,
         ),
+        (
+            ApiRequest::RepeatRun {
+                via,
+                name: "of-root".parse().unwrap(),
+                request: Box::new(proto::backfill::Repetition { run: id.clone(), task, original: None }),
+            },
+            Operator,
+        ),
         (ApiRequest::Schedules { via, after: None }, Reader),
         (ApiRequest::Jobs { via, name: None }, Reader),
         (ApiRequest::Run { via, id: id.clone(), query: RunQuery::default() }, Reader),
@@ -102,6 +110,18 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
                 message: Default::default(),
             },
             Submitter,
+        ),
+        (
+            ApiRequest::DeliverWebhook {
+                via,
+                request: Box::new(proto::webhook::DeliveryRequest {
+                    id: task,
+                    job: "none".parse().unwrap(),
+                    digest: String::new(),
+                    delivery: Default::default(),
+                }),
+            },
+            Operator,
         ),
         (ApiRequest::Replay { via, id: id.clone() }, Operator),
         (ApiRequest::Wake { via, id: id.clone(), step: None }, Operator),

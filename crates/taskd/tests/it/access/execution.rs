@@ -21,7 +21,7 @@ const ROLES: [&str; 4] = ["operator", "submitter", "reader", "none"];
 const GRANTS: [&str; 4] = ["none", "work", "submit", "run"];
 
 /// The requests that start a particular task, each with the name of its call.
-const REQUESTS: [(&str, Request); 14] = [
+const REQUESTS: [(&str, Request); 15] = [
     ("submit", Request::Submit),
     ("retry", Request::Retry),
     ("retry_with_dependents", Request::Retry),
@@ -36,11 +36,12 @@ const REQUESTS: [(&str, Request); 14] = [
     ("schedule_order", Request::Resume),
     ("schedule_order", Request::Trigger),
     ("backfill", Request::Backfill),
+    ("repeat_run", Request::Repeat),
 ];
 
 /// The calls that can start tasks, scripts or deliveries of any owner, and that no grant permits.
 const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause_kind release_node accept_rollback vip_order notify_test \
-    resume_run cancel_without_cleanup wake";
+    resume_run cancel_without_cleanup wake deliver_webhook";
 
 /// The calls that start nothing. A cancellation only releases dependents and cleanups that were authorized when they were submitted,
 /// and a signal or a message only the steps of a run; `jobs::gates` tests its permissions. `run_now` only
@@ -49,7 +50,7 @@ const START_NOTHING: &str = "show list why cancel watch schedule schedules outpu
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
     run signal send_message acknowledge notify_targets trends failures adopt_archive set_maintenance maintenance tokens \
     remove_outbox cancel_waiting preview_cancel run_now search exit_maintenance replay upload_value write_value \
-    read_value missing_values";
+    read_value missing_values write_output read_streams";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
@@ -65,6 +66,7 @@ enum Request {
     Resume,
     Trigger,
     Backfill,
+    Repeat,
 }
 
 /// Returns each kind of task, and whether a caller with this role and grant can submit it.
@@ -148,9 +150,11 @@ impl Case {
                 !has_only_run_grant
             }
             _ if spec.to_string().len() > proto::schedule::ScheduleSpec::PAYLOAD_BYTES_MAX => return None,
-            Request::AddSchedule | Request::Resume | Request::Trigger | Request::Backfill => {
-                !has_only_run_grant
-            }
+            Request::AddSchedule
+            | Request::Resume
+            | Request::Trigger
+            | Request::Backfill
+            | Request::Repeat => !has_only_run_grant,
         };
         Some(Self { call, request, spec, id, dependency, starts: can_submit && is_supported })
     }
@@ -175,6 +179,15 @@ impl Case {
                 ("submit", json!({ "tasks": [{ "id": self.dependency, "spec": worker_task() }] })),
                 ("cancel", json!({ "id": self.dependency })),
                 ("submit", self.submission()),
+            ],
+            Request::Repeat => vec![
+                ("schedule_order", self.schedule()),
+                ("schedule_order", json!({ "order": { "pause": self.id } })),
+                (
+                    "schedule_order",
+                    json!({ "order": { "trigger": { "name": self.id, "task": self.dependency } } }),
+                ),
+                ("cancel", json!({ "id": self.dependency })),
             ],
             Request::Resume | Request::Trigger | Request::Backfill => {
                 vec![
@@ -219,6 +232,9 @@ impl Case {
             Request::AddSchedule => self.schedule(),
             Request::Resume => json!({ "order": { "resume": self.id } }),
             Request::Trigger => json!({ "order": { "trigger": { "name": self.id, "task": self.id } } }),
+            Request::Repeat => {
+                json!({ "name": self.id, "request": { "run": self.dependency, "task": self.id } })
+            }
             Request::Backfill => {
                 let range = json!({ "id": self.id, "from": "2020-01-01", "to": "2020-01-01", "parallel": 1, "dry_run": false });
                 json!({ "name": self.id, "request": { "start": range } })
@@ -454,7 +470,7 @@ async fn current_rights_decide_under_a_leader_of_release_3() {
     let release = Release::all().into_iter().find(|release| release.name() == "3").unwrap();
     let known: Vec<_> = REQUESTS
         .into_iter()
-        .filter(|(_, request)| ![Request::Group, Request::Backfill].contains(request))
+        .filter(|(_, request)| ![Request::Group, Request::Backfill, Request::Repeat].contains(request))
         .filter(|(call, _)| *call != "bulk_search")
         .collect();
     check_table(&release.program(), &known, Coverage::All).await;

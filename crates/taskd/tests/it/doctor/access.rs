@@ -95,4 +95,18 @@ fn everything_that_grants_access_is_checked() {
     chown(&rules, Some(0), None).unwrap();
     write(&rules, &format!("submitter = 'user:daemon'\n{RULES}"), 0o644);
     finds(&[("exec-user-privileged", "exec.user")], doctor);
+
+    let push = etc.join("push");
+    write(&push, "the secret of a webhook", 0o600);
+    write(
+        &rules,
+        &format!("{RULES}\n[webhook.push]\njob = 'a'\nscheme = 'github'\nsecret_file = {push:?}"),
+        0o644,
+    );
+    finds(&[("webhook-secret-exposed", "root")], doctor);
+    configure("nobody");
+    finds(&[], doctor);
+    chmod(&push, 0o644);
+    write(&secret, "the secret of a webhook", 0o600);
+    finds(&[("secret-readable", "push"), ("webhook-secret-unusable", "reload")], doctor);
 }

@@ -6,11 +6,16 @@ mod backfill;
 mod canary;
 mod causes;
 mod details;
+mod env_files;
 mod examples;
 mod gates;
+mod nominal;
 mod notifications;
+mod polling;
+mod repair;
 pub(crate) mod runs;
 mod teams;
+mod webhooks;
 mod workflows;
 mod workspaces;
 

@@ -2,6 +2,7 @@
 //!
 //! The nodes are those of `harness::cluster`. The waits here are asynchronous, because the keeper runs in the test's runtime.
 
+pub(crate) mod nginx;
 pub(crate) mod node;
 pub(crate) use harness::cluster::NodeConfig;
 pub(crate) use node::Node;

@@ -21,8 +21,10 @@ mod streams;
 mod submit;
 mod tasks;
 mod trends;
+mod upcoming;
 mod values;
 mod vips;
+mod webhooks;
 mod workers;
 mod workflows;
 
@@ -63,8 +65,10 @@ fn all_routes() -> impl Iterator<Item = Route> {
         tasks::routes(),
         submit::routes(),
         trends::routes(),
+        upcoming::routes(),
         values::routes(),
         vips::routes(),
+        webhooks::routes(),
         workers::routes(),
         workflows::routes(),
     ];

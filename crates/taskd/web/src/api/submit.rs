@@ -162,12 +162,17 @@ pub(super) async fn alone(caller: &Caller, task: Checked) -> ApiResult<Response>
             "the node returned no result for the task: check whether it was queued before retrying",
         ))
     })?;
+    respond(submitted, differs.first().copied().flatten())
+}
+
+/// Responds with the ID of a submitted task, or with the reason for its rejection.
+pub(super) fn respond(submitted: Submitted, differs: Option<bool>) -> ApiResult<Response> {
     let status = match submitted {
         Submitted::Refused(error) => return Err(error.into()),
         Submitted::Accepted { .. } => StatusCode::CREATED,
         Submitted::Existing { .. } => StatusCode::OK,
     };
-    Ok((status, Json(Accepted::new(submitted, differs.first().copied().flatten()))).into_response())
+    Ok((status, Json(Accepted::new(submitted, differs))).into_response())
 }
 
 /// Submits tasks. Also returns for each whether it differs from an existing task with its idempotency key, if that is known.

@@ -215,6 +215,7 @@ whole! {
     proto::worker::WaitResponse,
     proto::workflow::MessageReceipt,
     proto::workflow::Recipient,
+    proto::api::Submitted,
     // `Guard::respond` redacts these, because it has to query the tasks first.
     Vec<proto::api::Submitted>,
     proto::api::Why,
