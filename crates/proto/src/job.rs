@@ -147,9 +147,12 @@ pub struct Param {
     /// The type of the value.
     #[serde(default, rename = "type")]
     pub value_type: ParamType,
-    /// The default value. The parameter is required if this is not set.
+    /// The default value. The parameter is required if neither this nor `from_date` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default: Option<String>,
+    /// Whether the value is a date such as `2026-01-01`, which defaults to the run's nominal date.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_date: bool,
     /// The permitted values, or the permitted items of a list. Any value is permitted if this is empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub choices: Vec<String>,
@@ -438,6 +441,9 @@ pub struct StepOutline {
     /// Whether some or all failures of the step do not fail the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_failure: bool,
+    /// The options of a step that polls for a condition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poll: Option<Box<crate::task::Poll>>,
 }
 
 /// The state and the times of a run.

@@ -154,8 +154,40 @@ pub struct Origin {
     #[serde(default)]
     pub triggered: bool,
     /// Whether the run makes up or repeats a past tick: it belongs to a backfill, or repeats another run. Omitted if false.
+    /// It becomes false when the run succeeds as a repetition of the schedule's latest run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backfill: bool,
+}
+
+/// The local date and time that a run is for. It does not depend on when the run starts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct NominalTime {
+    /// The time that the cron expression matched, or at which the run was started manually, such as
+    /// `2026-01-01T00:30:00`. It can be a time that a clock change has skipped.
+    pub local_time: String,
+    /// The IANA name of the time zone, such as `Europe/Berlin`.
+    pub zone: String,
+}
+
+impl NominalTime {
+    /// Creates a nominal time from a local time such as `2026-01-01T00:30:00` and the name of its zone.
+    pub fn new(local_time: impl Into<String>, zone: impl Into<String>) -> Self {
+        Self { local_time: local_time.into(), zone: zone.into() }
+    }
+
+    /// Returns the date, such as `2026-01-01`.
+    pub fn date(&self) -> &str {
+        self.local_time.split_once('T').map_or(&self.local_time, |(date, _)| date)
+    }
+}
+
+impl std::fmt::Display for NominalTime {
+    /// Formats the time as in `2026-01-01 00:30:00 Europe/Berlin`.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.local_time.replace('T', " "), self.zone)
+    }
 }
 
 /// The result of a tick (one scheduled time of a schedule).
@@ -231,6 +263,9 @@ pub struct ScheduleView {
     /// A sentence describing the problem that prevents the schedule from running, if any.
     #[serde(default)]
     pub trouble: Option<String>,
+    /// A sentence describing a run that is due and waits for a free slot, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
     /// The version of the IANA time zone database that the leader uses to compute ticks, such as `2026f`.
     #[serde(default)]
     pub zone_data: Option<String>,
@@ -286,10 +321,17 @@ pub struct Run {
     /// Whether the run was triggered manually rather than by the cron expression.
     #[serde(default)]
     pub triggered: bool,
+    /// The local date and time that the run is for. Not set for runs of releases before 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nominal: Option<Box<NominalTime>>,
     /// The final state of the task.
     pub state: TaskState,
     /// The time at which the task finished, in Unix milliseconds.
     pub ended_ms: u64,
+    /// The duration of the last attempt, or of a job's last round, in milliseconds. It excludes the wait for
+    /// the start. Not set if the task never started, or by releases before 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub took_ms: Option<u64>,
     /// The node that ran the last attempt, if any.
     #[serde(default)]
     pub node: Option<NodeId>,

@@ -6,6 +6,7 @@ pub(crate) mod encoding;
 pub mod environment;
 mod keys;
 mod leftovers;
+pub mod poll;
 mod rules;
 mod runs;
 pub mod secret;
@@ -22,6 +23,7 @@ pub use self::command::{Capability, ExecPayload, PidNamespace, ResourceLimits, T
 pub use self::encoding::without_defaults;
 pub use self::keys::{InvalidKeys, QueueKeys, Rate, check_keys};
 pub use self::leftovers::{Leftovers, leftovers};
+pub use self::poll::Poll;
 pub use self::rules::{Condition, Dependency, Limit, Rules};
 pub use self::runs::{InvalidRunOptions, check_run_options};
 pub use self::usage::Usage;
@@ -29,7 +31,7 @@ use crate::history::Steps;
 use crate::message::{EXIT, SIGNAL, SNOOZED, is_snoozed};
 use crate::operate::Annotation;
 use crate::progress::{Checkpoint, Progress};
-use crate::schedule::Origin;
+use crate::schedule::{NominalTime, Origin};
 use crate::worker::TaskError;
 use crate::workflow::WorkflowStatus;
 use crate::{FencingToken, Grant, Incarnation, NodeId, TaskId};
@@ -74,6 +76,9 @@ pub struct TaskSpec {
     /// The schedule that created the task, if any. Must not be set in a submission.
     #[serde(default)]
     pub origin: Option<Box<Origin>>,
+    /// The local date and time that a run of a schedule or of a job is for. The cluster sets this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nominal: Option<Box<NominalTime>>,
     /// The caller that submitted the task or its schedule, as named in access rules, such as `user:ada`. The receiving node
     /// overwrites this field. Not set if that node cannot identify the caller or runs a release before 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,6 +101,7 @@ impl TaskSpec {
             idempotency_key: None,
             rules: None,
             origin: None,
+            nominal: None,
             owner: None,
         }
     }
@@ -125,6 +131,7 @@ impl TaskSpec {
             stop_grace_ms: None,
             warn_after_ms: None,
             disconnect_tolerance_ms: None,
+            poll: None,
         };
         self.rules.as_deref().unwrap_or(&NONE)
     }

@@ -15,7 +15,7 @@ pub use self::views::{FinishedTasks, KindView, WorkerList, WorkerState, WorkerVi
 use crate::job::StepOf;
 use crate::message::is_join_name;
 use crate::output::OutputSizes;
-use crate::schedule::Origin;
+use crate::schedule::{NominalTime, Origin};
 use crate::task::{TaskSpec, TaskState};
 use crate::workflow::{DECISION_BYTES_MAX, Decision, RawDecision, Replay};
 use crate::{AttemptId, Incarnation, NodeId, TaskId};
@@ -134,6 +134,10 @@ pub struct SyncRequest {
     /// The attempts in `holding` that only transfer values, so that their timeouts do not apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transferring: Vec<AttemptId>,
+    /// True if all attempts run in the worker's own process, so that it cannot report a crash. The leader
+    /// then identifies the task that crashes it. Releases before 0.7.0 ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub single_process: bool,
 }
 
 /// The progress and the checkpoint of a running attempt.
@@ -327,6 +331,9 @@ pub struct WorkerStart {
     /// The schedule and the tick that created the task or its run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<Origin>>,
+    /// The local date and time that the task or its run is for. Not set by releases before 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nominal: Option<Box<NominalTime>>,
     /// The run and the step that the task belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<Box<StepOf>>,

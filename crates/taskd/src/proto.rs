@@ -13,7 +13,7 @@ include!("frozen/proto/root.rs");
 /// Submissions, task listings, and the errors that a node returns.
 pub mod api {
     pub use ::proto::api::{
-        ApiError, ApiErrorCode, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why,
+        ApiError, ApiErrorCode, ApiErrorKind, ListFilter, Outdated, Submission, Submitted, TaskPage, Why,
     };
 
     include!("frozen/proto/api.rs");
@@ -87,8 +87,9 @@ pub mod progress {
 pub mod schedule {
     pub use ::proto::backfill::Backfill;
     pub use ::proto::schedule::{
-        InvalidSchedule, Misfire, Origin, Overlap, RECENT_MAX, RecentRun, Run, SCHEDULES_MAX, ScheduleDone,
-        ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView, SchedulesAhead, Tick, TickCounts, TickEnd,
+        InvalidSchedule, Misfire, NominalTime, Origin, Overlap, RECENT_MAX, RecentRun, Run, SCHEDULES_MAX,
+        ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView, SchedulesAhead, Tick,
+        TickCounts, TickEnd,
     };
 
     include!("frozen/proto/schedule.rs");

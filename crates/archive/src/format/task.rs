@@ -11,7 +11,7 @@ use proto::history::Steps;
 use proto::job::{self, JobName, RunView, StepView};
 use proto::operate::Annotation;
 use proto::progress::Progress;
-use proto::schedule::Origin;
+use proto::schedule::{NominalTime, Origin};
 use proto::task::{
     Attempt, AttemptEnd, Dependency, ExecPayload, LostPolicy, Retries, Rules, TaskSpec, TaskState, TaskView,
 };
@@ -183,6 +183,8 @@ struct Written<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<&'a Origin>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    nominal: Option<&'a NominalTime>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     not_before_ms: Option<u64>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     waits_for: &'a [Dependency],
@@ -248,6 +250,7 @@ pub(super) fn write(to: &mut Vec<u8>, finished: &FinishedTask) -> serde_json::Re
         idempotency_key: spec.idempotency_key.as_deref(),
         rules: spec.rules.as_deref(),
         origin: spec.origin.as_deref(),
+        nominal: spec.nominal.as_deref(),
         not_before_ms: task.not_before_ms,
         waits_for: &task.waits_for,
         progress: task.progress.as_ref(),
@@ -299,6 +302,7 @@ struct Read {
     idempotency_key: Option<String>,
     rules: Option<Box<Rules>>,
     origin: Option<Box<Origin>>,
+    nominal: Option<Box<NominalTime>>,
     not_before_ms: Option<u64>,
     #[serde(default)]
     waits_for: Vec<Dependency>,
@@ -333,6 +337,7 @@ pub(super) fn read(line: &str) -> serde_json::Result<FinishedTask> {
         idempotency_key: row.idempotency_key,
         rules: row.rules,
         origin: row.origin,
+        nominal: row.nominal,
         owner: row.owner,
     };
     let task = TaskView {

@@ -52,6 +52,7 @@ fn elaborate() -> FinishedTask {
             "retries": {"max": 2}, "run_timeout_ms": 7, "on_lost": "fail", "idempotency_key": "k", "owner": "user:ada",
             "rules": {"job": "backup", "step": {"run": other, "step": "dump"}},
             "origin": {"schedule": "nightly", "tick_ms": 4},
+            "nominal": {"local_time": "1970-01-01T01:00:00", "zone": "Europe/Berlin"},
         },
         "not_before_ms": 6, "waits_for": [{"task": other}], "note": "note", "progress": {"percent": 50},
         "steps": {"steps": [{"at_ms": 1, "state": "queued"}], "forgotten": 2}, "result": "{\"a\": 1.50}",

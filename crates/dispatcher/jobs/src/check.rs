@@ -17,6 +17,7 @@ use proto::job::{self, Job, JobStep, PARAMS_MAX, PAYLOAD_BYTES_MAX, Param, Param
 use proto::task::{Rules, check_keys, check_run_options};
 
 pub use self::cleanups::warnings;
+pub use self::commands::{is_plain_argument, runs_commands};
 pub use self::nodes::{NODES_MAX, required_feature};
 pub(crate) use self::rollbacks::before_rollbacks;
 pub use self::rollbacks::repetition_warnings;
@@ -139,6 +140,12 @@ fn check_param(param: &Param, report: &mut Report) {
     let before = report.problems.len();
     let invalid_name = "invalid parameter name: expected up to 63 lowercase letters, digits and underscores, \
                         starting with a letter; item and steps are reserved";
+    let has_own_values = param.value_type != ParamType::String
+        || param.default.is_some()
+        || param.pattern.is_some()
+        || !param.choices.is_empty();
+    let own_values =
+        "cannot combine from = \"date\" with default, choices, pattern or a type other than string";
     report.add_all([
         (!is_param_name(&param.name), "params", invalid_name),
         (param.min.is_some() && !is_integer, "min", "min requires type = \"integer\""),
@@ -146,6 +153,7 @@ fn check_param(param: &Param, report: &mut Report) {
         (param.max.is_some() && param.min > param.max, "max", "max is less than min"),
         (param.pattern.is_some() && !is_text, "pattern", "a pattern applies only to strings and lists"),
         (param.choices.len() > CHOICES_MAX, "choices", &format!("too many choices (maximum {CHOICES_MAX})")),
+        (param.from_date && has_own_values, "from", own_values),
     ]);
     let pattern = match param.pattern.as_deref().map(params::compile).transpose() {
         Ok(pattern) => pattern,

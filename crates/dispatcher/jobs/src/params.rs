@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::job::{Job, PAYLOAD_BYTES_MAX, Param, ParamType};
+use proto::schedule::NominalTime;
 use regex_lite::{Regex, RegexBuilder};
 use serde_json::Value;
 
@@ -12,6 +13,8 @@ const PATTERN_BYTES_MAX: usize = 1_024;
 const COMPILED_BYTES_MAX: usize = 128 * 1024;
 /// The maximum length of a name or a list of choices in a message, in bytes.
 const SHOWN_BYTES_MAX: usize = 256;
+/// The date with which parameters are validated before their run exists. All dates have the same length.
+const SAMPLE_DATE: &str = "2000-01-01";
 
 /// The reason why the parameters of a run are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +48,7 @@ pub enum ResolveError {
 }
 
 /// Validates the values given for a run, and returns the normalized values of all parameters, including defaults.
+/// `nominal` is the run's nominal time, or `None` to validate the values for a future run.
 ///
 /// # Errors
 /// A name is unknown, a required value is missing, a value is invalid, or the values are too large. The message does not quote
@@ -52,6 +56,7 @@ pub enum ResolveError {
 pub fn resolve(
     job: &Job,
     given: &BTreeMap<String, String>,
+    nominal: Option<&NominalTime>,
 ) -> Result<BTreeMap<String, String>, ResolveError> {
     if let Some(name) = given.keys().find(|name| job.params.iter().all(|param| param.name != **name)) {
         return Err(ResolveError::Unknown(unknown(job, name)));
@@ -59,7 +64,9 @@ pub fn resolve(
     check_size(given.values().map(String::len).sum())?;
     let (mut values, mut missing) = (BTreeMap::new(), Vec::new());
     for param in &job.params {
-        let Some(text) = given.get(&param.name).or(param.default.as_ref()) else {
+        let date = param.from_date.then(|| nominal.map_or(SAMPLE_DATE, NominalTime::date));
+        let Some(text) = given.get(&param.name).or(param.default.as_ref()).map(String::as_str).or(date)
+        else {
             missing.push(param.name.clone());
             continue;
         };
@@ -125,6 +132,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
 /// Validates a value other than a list, or one item of a list, and returns its canonical form.
 pub(crate) fn scalar(param: &Param, pattern: Option<&Regex>, text: &str) -> Result<String, String> {
     let value = match param.value_type {
+        _ if param.from_date => cron::parse_date(text).ok_or("expected a date such as 2026-12-01")?,
         ParamType::Integer => integer(param, text)?.to_string(),
         ParamType::Boolean => {
             let flag = text.trim().to_ascii_lowercase().parse::<bool>();
@@ -215,6 +223,11 @@ mod tests {
             (json!({ "type": "list" }), "a,,b", Err("empty item")),
             (json!({ "type": "list" }), "a, -b", Err("allow_dash")),
             (json!({ "type": "list", "choices": ["a"] }), "a,b", Err("one of a")),
+            (json!({ "from_date": true }), " 20260101\n", Ok(json!("2026-01-01"))),
+            (json!({ "from_date": true }), "2026-02-30", Err("expected a date")),
+            (json!({ "from_date": true }), "01/02/2026", Err("expected a date")),
+            (json!({ "from_date": true }), "2026-01-01T00:30", Err("expected a date")),
+            (json!({ "from_date": true }), "", Err("expected a date")),
         ];
         for (definition, text, expected) in rows {
             let param = param("p", definition);
@@ -230,7 +243,8 @@ mod tests {
     fn defaults_are_added_and_names_are_checked() {
         let params = vec![param("volume", json!({})), param("mode", json!({ "default": "fast" }))];
         let job = Job { params, ..Job::default() };
-        let run = |name: &str, value: &str| resolve(&job, &[(name.to_owned(), value.to_owned())].into());
+        let run =
+            |name: &str, value: &str| resolve(&job, &[(name.to_owned(), value.to_owned())].into(), None);
         assert_eq!(json!(run("volume", "v1").unwrap()), json!({ "mode": "fast", "volume": "v1" }));
         assert_eq!(run("mode", "slow").unwrap_err().to_string(), "missing required parameter volume");
         assert_eq!(

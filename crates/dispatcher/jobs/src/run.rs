@@ -201,7 +201,7 @@ impl Run {
 
     /// Creates the run of a task on all nodes. The options that concern the whole run are not passed on to the nodes.
     pub fn on_all_nodes(spec: &TaskSpec) -> Self {
-        let mut task = TaskSpec { idempotency_key: None, origin: None, ..spec.clone() };
+        let mut task = TaskSpec { idempotency_key: None, origin: None, nominal: None, ..spec.clone() };
         if let Some(rules) = &mut task.rules {
             (rules.start_at_ms, rules.delay_ms, rules.warn_after_ms) = (None, None, None);
             (rules.after, rules.on_failure) = (Vec::new(), None);
@@ -531,5 +531,6 @@ pub fn outline(step: &JobStep) -> StepOutline {
         rollback: step.is_rollback,
         conditional: !step.when.is_empty(),
         allow_failure: step.allow_failure.is_some(),
+        poll: step.task.rules().poll.clone(),
     }
 }

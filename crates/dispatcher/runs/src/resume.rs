@@ -295,7 +295,8 @@ fn replace_definition(
     let mut given = proto::job::params(&task.spec.payload).map_err(invalid)?;
     given.extend(old.params().clone());
     given.retain(|name, _| job.params.iter().any(|param| param.name == *name));
-    let params = jobs::params::resolve(&job, &given).map_err(|message| {
+    let nominal = task_engine::nominal_time(engine.db(), task);
+    let params = jobs::params::resolve(&job, &given, nominal.as_ref()).map_err(|message| {
         invalid(format!(
             "the run's parameters do not fit the current definition of job {name}: {message}; start a new run"
         ))

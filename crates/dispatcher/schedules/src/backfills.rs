@@ -299,7 +299,9 @@ fn create_runs(
     {
         let id = backfill_task(schedule.id, record.id, tick);
         if engine.db().state_of(id).is_none() {
-            let spec = run_spec(schedule, tick);
+            let mut spec = run_spec(schedule, tick);
+            // The schedule's expression and zone may have changed since the backfill began.
+            spec.nominal = crate::ticks::nominal_of(&ticks, &record.zone, tick);
             engine.admit(room, &spec)?;
             engine.create(now, id, spec);
         }
@@ -310,7 +312,7 @@ fn create_runs(
 }
 
 /// Returns the task for a past tick. Its delay has passed, and jitter is needed only to spread the nodes of one run.
-fn run_spec(schedule: &Schedule, tick_ms: u64) -> TaskSpec {
+pub(crate) fn run_spec(schedule: &Schedule, tick_ms: u64) -> TaskSpec {
     let mut spec = tick_spec(schedule, tick_ms, false);
     spec.origin.iter_mut().for_each(|origin| origin.backfill = true);
     if let Some(rules) = &mut spec.rules {

@@ -86,6 +86,16 @@ fn a_tick_is_one_task_whichever_prefix_of_its_changes_survives() {
 }
 
 #[test]
+fn a_nominal_time_that_an_older_leader_has_dropped_is_derived_again() {
+    let mut leader = Leader::with_schedule(&mut Log::default(), Overlap::Allow);
+    leader.turn(15_000, u64::MAX);
+    let mut task = leader.engine.db().iter().next().unwrap().clone();
+    let stored = task.spec.nominal.take().unwrap();
+    assert_eq!(stored.to_string(), "1970-01-01 00:00:10 UTC");
+    assert_eq!(task_engine::nominal_time(leader.engine.db(), &task), Some(*stored));
+}
+
+#[test]
 fn a_tick_without_space_is_reported_once_and_retried() {
     let mut leader = Leader::with_schedule(&mut Log::default(), Overlap::Allow);
     assert_eq!(leader.turn(10_000, 0), []);

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
+use cron::Ticks;
 use placement::BackfillUsage;
 use proto::TaskId;
 use proto::notify::Event;
-use proto::schedule::{Misfire, Origin, Overlap, TickEnd};
+use proto::schedule::{Misfire, NominalTime, Origin, Overlap, TickEnd};
 use proto::task::{Condition, Dependency, TaskSpec};
 use task_engine::{Control, Engine, Now};
 use task_store::{MissedTicks, Schedule, ScheduleProgress, TaskEvent, tick_task};
@@ -214,7 +215,8 @@ fn decide_ticks(
                 Misfire::All => progress.made_good < CATCH_UP_MAX,
             };
         if runs {
-            let Some(end) = create_for_tick(engine, now, key, tick, progress, room, budget) else {
+            let due = DueTick { ticks, at_ms: tick };
+            let Some(end) = create_for_tick(engine, now, key, due, progress, room, budget) else {
                 return Turn::Stuck;
             };
             progress.made_good = if late { progress.made_good + u32::from(!exists) } else { 0 };
@@ -238,13 +240,20 @@ fn decide_ticks(
     Turn::More
 }
 
+/// One of the ticks of a schedule.
+#[derive(Clone, Copy)]
+struct DueTick<'a> {
+    ticks: &'a Ticks,
+    at_ms: u64,
+}
+
 /// Creates the task for a tick, unless it already exists, a task with its unique key is waiting, or another run is unfinished and
 /// the schedule forbids overlaps. Returns the tick's outcome, or `None` if there was no room.
 fn create_for_tick(
     engine: &mut Control<'_>,
     now: Now,
     key: u128,
-    tick_ms: u64,
+    DueTick { ticks, at_ms: tick_ms }: DueTick<'_>,
     progress: &mut ScheduleProgress,
     room: &mut u64,
     budget: &mut Budget,
@@ -264,6 +273,7 @@ fn create_for_tick(
     let running = busy.last().copied();
     if !known {
         let mut spec = tick_spec(schedule, tick_ms, false);
+        spec.nominal = nominal_of(ticks, &schedule.spec.zone, tick_ms);
         if !busy.is_empty() {
             let after = busy.iter().map(|task| Dependency { task: *task, on: Condition::Always });
             spec.rules.get_or_insert_default().after.extend(after);
@@ -328,10 +338,17 @@ fn unfinished_chain(engine: &Engine, id: TaskId) -> Vec<TaskId> {
 /// Returns the task to create for a tick of the schedule. `triggered` is true for a manual trigger.
 pub(crate) fn tick_spec(schedule: &Schedule, tick_ms: u64, triggered: bool) -> TaskSpec {
     let mut spec = schedule.spec.task.clone();
+    // Unless the caller sets it, the engine derives it from the origin.
+    spec.nominal = None;
     spec.name.get_or_insert_with(|| format!("{}@{}", schedule.name(), cron::rfc3339(tick_ms)));
     spec.origin =
         Some(Box::new(Origin { schedule: schedule.name().clone(), tick_ms, triggered, backfill: false }));
     spec
+}
+
+/// Returns the nominal time of one of the `ticks`, which are in `zone`.
+pub(crate) fn nominal_of(ticks: &Ticks, zone: &str, tick_ms: u64) -> Option<Box<NominalTime>> {
+    Some(Box::new(NominalTime::new(ticks.nominal_time(tick_ms)?, zone)))
 }
 
 /// Reports `count` ticks of the schedule with this key. `task` is the run that caused the event, if any.

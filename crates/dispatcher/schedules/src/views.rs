@@ -3,7 +3,7 @@
 use proto::FRAME_BYTES_MAX;
 use proto::api::ApiError;
 use proto::schedule::{
-    RECENT_MAX, RecentRun, ScheduleName, SchedulePage, ScheduleSpec, ScheduleView, SchedulesAhead,
+    RECENT_MAX, RecentRun, Run, ScheduleName, SchedulePage, ScheduleSpec, ScheduleView, SchedulesAhead,
 };
 use proto::task::{TaskSpec, TaskState};
 use task_engine::{Engine, Now};
@@ -11,6 +11,7 @@ use task_store::Schedule;
 
 use crate::Schedules;
 use crate::commands::{missing, schedule_bytes};
+use crate::slots::slot_message;
 use crate::stalls::{RUNS_MAX, waiting_runs};
 
 /// Number of future ticks that are shown for one schedule.
@@ -34,7 +35,9 @@ impl Schedules {
         let mut view = self.view_of(engine, now, schedule);
         view.spec.task.payload.clone_from(&schedule.spec.task.payload);
         view.backfill = self.backfill_view(schedule).map(Box::new);
-        view.runs = engine.db().schedule_results(name).take(RUNS_SHOWN).map(|(run, _)| run).collect();
+        // A summary that an earlier release has stored has the duration only in its second part.
+        let runs = engine.db().schedule_results(name).take(RUNS_SHOWN);
+        view.runs = runs.map(|(run, recent)| Run { took_ms: recent.took_ms, ..run }).collect();
         if let Some(loaded) = self.loaded.get(&schedule.key()) {
             while let Some(next) = view.next_ms.last().and_then(|last| loaded.ticks.next_after(*last))
                 && view.next_ms.len() < SHOWN
@@ -55,7 +58,7 @@ impl Schedules {
         let mut schedules = Vec::new();
         for schedule in engine.db().schedules_after(after) {
             let view = self.view_of(engine, now, schedule);
-            let problem = view.trouble.as_ref().map_or(0, String::len) as u64;
+            let problem = view.trouble.iter().chain(&view.waiting).map(String::len).sum::<usize>() as u64;
             let backfill = if view.backfill.is_some() { BACKFILL } else { 0 };
             let bytes = VIEW + problem + backfill + schedule_bytes(&schedule.spec)
                 - schedule.spec.task.payload.len() as u64;
@@ -96,6 +99,7 @@ impl Schedules {
                 .stall_message(engine, now, schedule)
                 .or_else(|| self.errors.get(&key).map(ToString::to_string))
                 .or(ahead),
+            waiting: slot_message(engine, now, name),
             zone_data: Some(cron::zone_data().to_owned()),
             runs: Vec::new(),
             recent: recent_runs(engine, name),
@@ -150,6 +154,7 @@ fn without_payload(spec: &ScheduleSpec) -> ScheduleSpec {
             idempotency_key: None,
             rules: task.rules.clone(),
             origin: None,
+            nominal: None,
             owner: task.owner.clone(),
             ..*task
         },

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::job::{self, Job, JobName};
+use proto::schedule::NominalTime;
 use proto::task::TaskSpec;
 use serde::{Deserialize, Serialize};
 use task_store::{Database, Owner};
@@ -111,11 +112,20 @@ impl JobCatalog {
     /// # Errors
     /// The job does not exist, a parameter is invalid, or a step would wait for a lock of its own run.
     pub fn resolve(&self, spec: &TaskSpec) -> Result<Option<(&Job, Params)>, ApiError> {
+        self.resolve_at(spec, spec.nominal.as_deref())
+    }
+
+    /// Like [`resolve`](Self::resolve), for a run with this nominal time.
+    pub(crate) fn resolve_at(
+        &self,
+        spec: &TaskSpec,
+        nominal: Option<&NominalTime>,
+    ) -> Result<Option<(&Job, Params)>, ApiError> {
         let Some(name) = &spec.rules().job else { return Ok(None) };
         let job = self.find(name)?;
         let given = job::params(&spec.payload).map_err(|error| invalid(format!("job {name}: {error}")))?;
-        let params =
-            jobs::params::resolve(job, &given).map_err(|error| invalid(format!("job {name}: {error}")))?;
+        let params = jobs::params::resolve(job, &given, nominal)
+            .map_err(|error| invalid(format!("job {name}: {error}")))?;
         jobs::check_locks(job, &params, &spec.rules().limits).map_err(invalid)?;
         Ok(Some((job, params)))
     }

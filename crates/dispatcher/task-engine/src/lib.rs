@@ -89,10 +89,14 @@ mod fences;
 mod incomplete;
 mod job_catalog;
 mod log_space;
+mod nominal;
+mod repetition;
 mod settings;
 mod start_conditions;
+mod suspects;
 #[cfg(test)]
 mod tests;
+mod unsuitable;
 mod values;
 mod workers;
 
@@ -127,9 +131,11 @@ pub use self::job_catalog::{Definition, JobCatalog};
 pub use self::log_space::backpressure::lost_results;
 pub use self::log_space::workflows::{Applicant, Shortage};
 pub use self::log_space::{LogSpace, LogState};
+pub use self::nominal::nominal_time;
 pub use self::settings::{OnFailure, Settings, ValueLimits};
 pub use self::start_conditions::StartConditions;
 pub use self::start_conditions::locks::lock_key;
+pub use self::unsuitable::why_unsuitable;
 pub use self::values::starts::need_of;
 pub use self::values::{Values, reject_reference};
 pub use self::workers::outcomes::error_summary;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Serialize, Serializer};
 
 use super::{LostPolicy, Retries, Rules, TaskSpec};
-use crate::schedule::Origin;
+use crate::schedule::{NominalTime, Origin};
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
@@ -37,6 +37,8 @@ struct Spec {
     rules: Option<Box<Rules>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<Box<Origin>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nominal: Option<Box<NominalTime>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<Box<str>>,
 }

@@ -128,6 +128,14 @@ pub fn backfill(
     }
 }
 
+/// Checks that the caller can repeat a run of an existing schedule whose task is `stored`.
+pub fn repeat_run(permit: &Permit, name: &ScheduleName, stored: &TaskSpec) -> Result<(), ApiError> {
+    if !owns(permit, stored) {
+        return deny(permit, &format!("does not own schedule {name}")).map_err(Denial::into_error);
+    }
+    schedule(permit, stored)
+}
+
 /// Checks that the caller can start the job. The submitter role does not suffice, because a job can run as any user.
 pub fn job(permit: &Permit, job: &JobName) -> Result<(), ApiError> {
     check_job(permit, job).map_err(Denial::into_error)
@@ -205,6 +213,7 @@ fn is_plain_run(spec: &TaskSpec, job: &JobName) -> bool {
         name: spec.name.clone(),
         idempotency_key: spec.idempotency_key.clone(),
         origin: spec.origin.clone(),
+        nominal: spec.nominal.clone(),
         owner: spec.owner.clone(),
         rules: Some(Box::new(Rules {
             job: Some(job.clone()),

@@ -30,7 +30,7 @@ use std::fmt;
 use jiff::Timestamp;
 
 use self::expression::Expression;
-pub use self::local::{InvalidPeriod, local_time, parse_period};
+pub use self::local::{InvalidPeriod, local_date_time, local_time, parse_date, parse_period};
 use self::rule::Rule;
 use self::zone::{OffsetPeriod, Zone};
 
@@ -172,6 +172,26 @@ impl Ticks {
         }
     }
 
+    /// Returns the local time that the tick at `tick_ms` stands for, as in `2026-01-01T00:30:00`. It differs
+    /// from the clock's time if a change has skipped it, and can then be on the previous day.
+    pub fn nominal_time(&self, tick_ms: u64) -> Option<String> {
+        let second = i64::try_from(tick_ms / 1_000).ok()?;
+        let OffsetPeriod { start, offset, offset_before, .. } = self.period(second)?;
+        let shown = second + offset;
+        let skipped = match &self.rule {
+            Rule::Calendar(expression)
+                if second == start && keeps_times(expression, offset_before - offset) =>
+            {
+                let first_from = |from: i64| (from < shown).then(|| expression.first(from..shown)).flatten();
+                let times = std::iter::successors(first_from(start + offset_before), |it| first_from(it + 1));
+                // The millisecond numbers the skipped times; see `first_in`.
+                times.zip(0..).find_map(|(local, index)| (index == tick_ms % 1_000).then_some(local))
+            }
+            _ => None,
+        };
+        local::format_seconds(skipped.unwrap_or(shown))
+    }
+
     fn period(&self, at: i64) -> Option<OffsetPeriod> {
         let mut period = self.zone.period(at)?;
         if let Some((start, offset_before)) = self.taken_over
@@ -187,7 +207,7 @@ impl Ticks {
         let OffsetPeriod { start, end, offset, offset_before } = period;
         let shown = start + offset;
         let mut from = shown;
-        if expression.is_fixed() && PUT_BACK_S.contains(&(offset_before - offset)) {
+        if keeps_times(expression, offset_before - offset) {
             // Fixed times continue from the local time before the change.
             from = start + offset_before;
             // Skipped times run immediately, one per millisecond, followed by the current local time. Only expressions with lists
@@ -223,6 +243,12 @@ impl Ticks {
         }
         self.next_after(low)
     }
+}
+
+/// Returns true if each local time of the expression runs once across a change that puts clocks back by
+/// `put_back_s` seconds.
+fn keeps_times(expression: &Expression, put_back_s: i64) -> bool {
+    expression.is_fixed() && PUT_BACK_S.contains(&put_back_s)
 }
 
 /// Formats an instant as in RFC 3339: `2026-12-01T03:00:00Z`.

@@ -3,8 +3,8 @@
 use std::ops::RangeInclusive;
 
 use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::{AmbiguousOffset, TimeZone};
+use jiff::civil::{Date, DateTime};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
 use crate::Invalid;
 use crate::zone::Zone;
@@ -80,6 +80,24 @@ pub fn local_time(ms: u64, zone: &str) -> String {
         }
         None => crate::rfc3339(ms),
     }
+}
+
+/// Returns the time that clocks in `zone` show at an instant, as in `2026-12-01T03:30:00`. Returns `None` if
+/// the zone is unknown.
+pub fn local_date_time(ms: u64, zone: &str) -> Option<String> {
+    let second = i64::try_from(ms / 1_000).ok()?;
+    format_seconds(second + Zone::parse(zone).ok()?.offset(second)?)
+}
+
+/// Formats a local time, given in seconds since `1970-01-01T00:00:00`.
+pub(crate) fn format_seconds(local: i64) -> Option<String> {
+    Some(Offset::UTC.to_datetime(Timestamp::from_second(local).ok()?).to_string())
+}
+
+/// Returns a date without a time in the form `2026-12-01`, or `None` if the text is anything else.
+pub fn parse_date(text: &str) -> Option<String> {
+    let date: Date = Some(text.trim()).filter(|text| text.len() <= DATE_BYTES)?.parse().ok()?;
+    (date.year() > 0).then(|| date.to_string())
 }
 
 #[cfg(test)]

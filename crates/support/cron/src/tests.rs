@@ -1,5 +1,6 @@
 //! Table-driven tests. Other cases are compared with a model of cron's main loop in `oracle`.
 
+mod nominal;
 mod oracle;
 
 use jiff::Timestamp;
@@ -387,6 +388,7 @@ proptest! {
                 prop_assert!(next.is_none_or(|next| next > at));
                 ticks.newest_between(at, tick);
                 ticks.offset_s(tick);
+                ticks.nominal_time(tick);
                 ticks.take_over(tick, offset_s);
             }
         }

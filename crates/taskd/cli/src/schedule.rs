@@ -1,8 +1,12 @@
 //! `taskd schedule`.
 
+mod logs;
+mod upcoming;
+
 use std::collections::BTreeMap;
 
 use client::{Client, draw_id, draw_schedule_id};
+use proto::backfill::Repetition;
 use proto::job;
 use proto::millis;
 use proto::schedule::{
@@ -16,6 +20,9 @@ use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, ago_cell, date, fields, json, span, span_cell, table};
 use super::submit::work;
 use crate::exit::Exit;
+
+pub(super) use self::logs::logs;
+pub(super) use self::upcoming::upcoming;
 
 /// The time of the next run of an `@reboot` schedule.
 const AT_BOOT: &str = "when a matching node's machine boots";
@@ -107,9 +114,20 @@ pub(super) async fn order(client: &Client, output: Output, order: ScheduleOrder)
     Ok(Exit::Ok)
 }
 
-pub(super) async fn trigger(client: &Client, output: Output, name: &ScheduleName) -> Result<Exit, Failure> {
+pub(super) async fn trigger(
+    client: &Client,
+    output: Output,
+    name: &ScheduleName,
+    again: Option<&str>,
+) -> Result<Exit, Failure> {
     let task = draw_id();
-    let done = client.schedule_order(ScheduleOrder::Trigger { name: name.clone(), task }).await?;
+    let done = match again {
+        Some(run) => {
+            let request = Repetition { run: run.to_owned(), task, original: None };
+            client::repeat_run(client, name.clone(), request).await?
+        }
+        None => client.schedule_order(ScheduleOrder::Trigger { name: name.clone(), task }).await?,
+    };
     output.either(
         || json!({ "task": task.to_string(), "schedule": json(&done.schedule) }),
         || task.to_string(),
@@ -135,8 +153,9 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
         let titles =
             ["NAME", "CRON", "ZONE", "NEXT RUN", "LAST RUN", "RESULT", "TASKS", "SKIPPED", "DURATION"];
         let mut text = table(&titles, &rows);
-        for ScheduleView { name, trouble: problem, .. } in &schedules {
-            text.extend(problem.as_ref().map(|problem| format!("\n\n{name}: {}", output::clean(problem))));
+        for ScheduleView { name, trouble, waiting, .. } in &schedules {
+            let problem = trouble.as_ref().or(waiting.as_ref());
+            text.extend(problem.map(|problem| format!("\n\n{name}: {}", output::clean(problem))));
         }
         text
     };
@@ -229,6 +248,7 @@ fn describe(schedule: &ScheduleView) -> String {
     if let Some(problem) = &schedule.trouble {
         rows.push(("error", problem.clone()));
     }
+    rows.extend(schedule.waiting.clone().map(|waiting| ("waiting", waiting)));
     if let Some(run) = run_since_tick(schedule).and(schedule.runs.first()) {
         rows.push(("last run", date(run.tick_ms)));
         rows.push(("last result", format!("task {} ({})", run.task, run.state)));
@@ -265,19 +285,20 @@ fn describe(schedule: &ScheduleView) -> String {
     format!(
         "{}\n\n{}",
         fields(&rows),
-        table(&["SCHEDULED", "FINISHED", "STATE", "NODE", "ID", "DURATION", "DETAIL"], &runs)
+        table(&["SCHEDULED", "FINISHED", "STATE", "NODE", "ID", "DURATION", "DATE", "DETAIL"], &runs)
     )
 }
 
 fn run(run: &Run, recent: Option<&RecentRun>) -> (Tone, Vec<String>) {
-    let Run { task, tick_ms, triggered, state, ended_ms, node, detail } = run;
+    let Run { task, tick_ms, triggered, nominal, state, ended_ms, took_ms, node, detail } = run;
     let cells = vec![
         format!("{}{}", date(*tick_ms), if *triggered { " (triggered)" } else { "" }),
         format!("{} ago", ago_cell(*ended_ms)),
         state.to_string(),
         node.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
         task.to_string()[..8].to_owned(),
-        duration(recent),
+        took_ms.map_or_else(|| duration(recent), span_cell),
+        nominal.as_ref().map_or("-", |nominal| nominal.date()).to_owned(),
         detail.clone().unwrap_or_default(),
     ];
     (Tone::of(*state), cells)
@@ -311,13 +332,25 @@ fn settings(spec: &ScheduleSpec) -> Vec<(&'static str, String)> {
 
 /// Lists the settings with which a task's command runs, such as environment, user and resource limits.
 fn command(payload: &ExecPayload) -> Vec<(&'static str, String)> {
-    let ExecPayload { argv: _, env, cwd, stdin, secrets, user, umask, resources, task_limits, pid_namespace } =
-        payload;
+    let ExecPayload {
+        argv: _,
+        env,
+        cwd,
+        stdin,
+        secrets,
+        env_files,
+        user,
+        umask,
+        resources,
+        task_limits,
+        pid_namespace,
+    } = payload;
     let pairs = |what, pairs: &BTreeMap<String, String>| {
         pairs.iter().map(move |(name, value)| (what, format!("{name}={value}"))).collect::<Vec<_>>()
     };
     let mut rows = pairs("environment", env);
     rows.extend(pairs("secret", secrets));
+    rows.extend(env_files.iter().map(|file| ("env file", file.clone())));
     let texts = [
         ("directory", cwd.clone()),
         ("user", user.clone()),

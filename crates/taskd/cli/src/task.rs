@@ -14,7 +14,7 @@ use view::{Field, Timeline};
 use super::args::{AckArgs, CancelArgs, RetryArgs, ShowArgs, SignalArgs, TaskId};
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, date, fields, json, span, span_cell, table};
-use super::{bulk, kept_steps, node, run, value, worker};
+use super::{bulk, kept_steps, node, outdated, run, value, worker};
 use crate::exit::Exit;
 
 /// The timeout for searching the audit log. A timeline is still useful without the callers.
@@ -34,12 +34,13 @@ pub(super) async fn show(client: &Client, output: Output, args: &ShowArgs) -> Re
     if output.is_json() {
         return output.finish(|| json(&task), String::new);
     }
-    let (steps, large_payload, large_result) = tokio::join!(
+    let (change, steps, large_payload, large_result) = tokio::join!(
+        Box::pin(outdated::describe(client, &task)),
         Box::pin(steps(client, &task)),
         Box::pin(value::describe(client, &task, Field::Payload)),
         Box::pin(value::describe(client, &task, Field::Result)),
     );
-    output::line(&(describe(&task, large_payload, large_result) + &steps))?;
+    output::line(&(describe(&task, large_payload, large_result) + &steps + &change))?;
     Ok(Exit::Ok)
 }
 
@@ -100,6 +101,7 @@ fn describe(task: &TaskView, large_payload: Option<String>, large_result: Option
         let backfill = if origin.backfill { " (backfill)" } else { "" };
         rows.push(("schedule", format!("{}, {how} {at}{backfill}", origin.schedule)));
     }
+    rows.extend(spec.nominal.as_ref().map(|nominal| ("nominal time", nominal.to_string())));
     if let Some(step) = &spec.rules().step {
         let name = if step.step.is_empty() { "decision" } else { &step.step };
         rows.push(("step", format!("{name} of run {}", step.run)));
@@ -243,6 +245,12 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
         ("disconnect tolerance", rules.disconnect_tolerance_ms),
     ];
     rows.extend(spans.into_iter().filter_map(|(name, ms)| Some((name, span(ms?)))));
+    if let Some(poll) = &rules.poll {
+        rows.push(("polls", proto::task::poll::timing(poll)));
+        if !poll.exit_codes.is_empty() {
+            rows.push(("polls on", format!("exit {}", joined(&poll.exit_codes))));
+        }
+    }
     if !rules.permanent_exit_codes.is_empty() {
         rows.push(("no retry on", format!("exit {}", joined(&rules.permanent_exit_codes))));
     }
@@ -338,9 +346,7 @@ pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Resul
     let text = || {
         let mut text =
             format!("{}: {}", Tone::of(why.state).paint(why.state.as_str()), output::clean(&reason));
-        if let Some(hint) = &why.remedy {
-            text.push_str(&format!("\nhint: {}", output::clean(hint)));
-        }
+        text.extend(outdated::advice(&why).iter().map(|line| format!("\n{line}")));
         text + &steps
     };
     output.finish(|| json(&why), text)

@@ -74,7 +74,9 @@ impl ClusterConfig {
         let mut schedules = self.workload.schedules.values();
         let mut steps = self.workload.jobs.values().flat_map(|job| &job.steps);
         let tasks = schedules.clone().map(|it| &it.spec.task).chain(steps.clone().map(|step| &step.task));
-        if let Some(feature) = self.feature_of_keys.filter(|feature| feature.level() > level::FOURTH) {
+        if self.workload.jobs.values().flat_map(|job| &job.params).any(|param| param.from_date) {
+            Feature::DateParameters
+        } else if let Some(feature) = self.feature_of_keys.filter(|feature| feature.level() > level::FOURTH) {
             feature
         } else if let Some(feature) =
             level::of_tasks(tasks).filter(|feature| feature.level() >= level::FOURTH)

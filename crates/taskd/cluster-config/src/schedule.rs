@@ -117,7 +117,7 @@ fn check_job(
         Some(Some(job)) => job,
     };
     // A payload that is not a set of parameters has been reported already.
-    let params = job::params(&task.payload).ok().map(|given| jobs::params::resolve(job, &given));
+    let params = job::params(&task.payload).ok().map(|given| jobs::params::resolve(job, &given, None));
     let params = params.transpose().unwrap_or_else(|error| {
         field("param").unwrap_or(named).reject(problems, error.to_string());
         None

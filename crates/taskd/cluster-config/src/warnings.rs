@@ -1,5 +1,8 @@
 //! Warnings about commands that are valid but probably do not work as intended.
 
+mod ssh;
+mod variables;
+
 use jobs::{Placeholder, Source};
 use proto::job::{Job, JobStep};
 use proto::task::{ExecPayload, TaskSpec};
@@ -48,7 +51,8 @@ fn warnings(task: &TaskSpec, scope: Scope<'_>) -> Vec<(&'static str, String)> {
     let Ok(command) = serde_json::from_slice::<ExecPayload>(&task.payload) else { return Vec::new() };
     let tokens = tokenize(&command.argv);
     let has_braces = tokens.iter().any(|word| has_brace_syntax(program(word)));
-    let container = container_command(&tokens).map(|command| {
+    let remote = ssh::runs_remote_command(&command.argv).then(|| "ssh".to_owned());
+    let outside = remote.or_else(|| container_command(&tokens)).map(|command| {
         format!(
             "{command} starts processes outside the task, so a cancellation, a timeout or the fence may not stop them, and \
              two attempts can overlap; see \"Limitations of fencing\" in the manual"
@@ -58,7 +62,10 @@ fn warnings(task: &TaskSpec, scope: Scope<'_>) -> Vec<(&'static str, String)> {
         ("command", unfilled(command.argv.iter().map(String::as_str), scope, has_braces)),
         ("env", unfilled(command.env.values().map(String::as_str), scope, false)),
         ("cwd", unfilled(command.cwd.as_deref(), scope, false)),
-        ("command", container),
+        ("command", variables::in_arguments(&command)),
+        ("env", variables::in_environment(&command)),
+        ("cwd", variables::in_directory(&command)),
+        ("command", outside),
     ];
     found.into_iter().filter_map(|(key, text)| Some((key, text?))).collect()
 }
@@ -79,7 +86,7 @@ fn unfilled<'a>(
     texts.into_iter().flat_map(placeholders).find_map(|(text, source)| {
         let hint = match (source, scope) {
             (Source::Param(_) | Source::Item, None) if has_braces => return None,
-            (_, None) => "a schedule has no placeholders; its command can read TASKD_TICK".to_owned(),
+            (_, None) => "a schedule has no placeholders; its command can read TASKD_DATE".to_owned(),
             // `jobs::check` has rejected every placeholder that refers to an existing value and is not replaced.
             (Source::Param(name), _) if params().any(|param| param == name) => return None,
             (Source::Param("node"), Some((job, _))) if job.node_by_node => return None,
@@ -154,13 +161,13 @@ mod tests {
             ("['docker', 'run', 'image']", "docker run starts processes outside"),
             ("['docker', '--context', 'a', 'compose', '-f', 'b.yml', 'run', 'x']", "docker compose run"),
             ("['sh', '-c', 'nerdctl pull x; nerdctl container exec x y']", "nerdctl container exec"),
-            ("['ls', '{volume}', '{{volume}}', '{{date}}', '${HOME}']", ""),
+            ("['ls', '{volume}', '{{volume}}', '{{date}}', '${home}']", ""),
             ("['ls', '%{http_code}', '{}', '{a,b}', '{é']", ""),
         ];
         let payloads = [("{ path = '/{volumne}' }", "job.j.step.s.payload: {volumne}")];
         let schedules = [
             ("['load', '{date}']", "schedule.s.command: {date} is not replaced: a schedule has"),
-            ("['ssh', 'node1', 'load', '{date}']", "{date} is not replaced"),
+            ("['nice', 'load', '{date}']", "{date} is not replaced"),
             ("['borg', 'create', 'repo::{hostname}']", ""),
             ("['python3.12', '-c', 'print({a})']", ""),
             ("['load']\nenv.DAY = '{tick}'", "schedule.s.env: {tick}"),
@@ -171,6 +178,52 @@ mod tests {
         check("[job.j]\nparams.volume = 'v'\nstep.s.command", &steps);
         check("[job.j]\nparams.volume = 'v'\nstep.s.kind = 'noop'\nstep.s.payload", &payloads);
         check("[schedule.s]\ncron = '@daily'\ncommand", &schedules);
+    }
+
+    #[test]
+    fn variables_that_nothing_expands_are_reported() {
+        let rows = [
+            (
+                "['a']\nenv.PATH = '/opt/bin:$PATH'",
+                "schedule.s.env: $PATH is not expanded in the value of PATH",
+            ),
+            ("['sh', '-c', 'a']\nenv.PATH = '${PATH}:/opt/bin'", "${PATH} is not expanded"),
+            ("['a']\nenv.DATA = '$BASE/data'", "$BASE"),
+            ("['a']\ncwd = '/srv/$USER'", "schedule.s.cwd: $USER"),
+            ("['$HOME/bin/a']", "schedule.s.command: $HOME is not expanded"),
+            ("['python3', '$HOME/a.py']", "$HOME"),
+            ("['sudo', 'report', '--day=$TASKD_TICK']", "$TASKD_TICK"),
+            ("['tar', 'czf', '/b/$HOSTNAME.tgz', '/etc']", "$HOSTNAME"),
+            ("['curl', '-H', 'Authorization: Bearer $token']\nsecret.token = 'api'", "$token"),
+            ("['sh', '-c', '$HOME/bin/a $PATH']", ""),
+            ("['flock', '/run/a', 'bash', '-ec', 'a $HOME']", ""),
+            ("['su', 'ada', '-c', 'a $HOME']", ""),
+            ("['awk', '$NF', 'file']", ""),
+            ("['jq', '--arg', 'A', '1', '$A']", ""),
+            ("['rsync', '--rsync-path=$HOME/rsync', 'a', 'host:$HOME/a']", ""),
+            ("['a', 'x$', '$1', '$$HOME', 'US$5', '$é', '${', '${é}']", ""),
+            ("['a']\nenv = { A = 'pa$WORD', B = '$2b$12$ABC', LD_LIBRARY_PATH = '$ORIGIN/lib' }", ""),
+            ("['git', 'pull']\nenv.GIT_SSH_COMMAND = 'ssh -i $HOME/key'", ""),
+        ];
+        check("[schedule.s]\ncron = '@daily'\ncommand", &rows);
+    }
+
+    #[test]
+    fn remote_commands_are_reported() {
+        let rows = [
+            ("['ssh', 'db1', 'migrate $HOME']", "schedule.s.command: ssh starts processes outside the task"),
+            ("['timeout', '1h', '/usr/bin/ssh', '-i', 'key', 'db1', 'migrate']", "ssh starts"),
+            ("['sh', '-c', 'dump | ssh db1 load']", "ssh starts"),
+            ("['bash', '-ec', 'for h in a b; do LANG=C ssh $h load; done']", "ssh starts"),
+            ("['ssh', 'db1', 'docker', 'run', 'image']", "ssh starts"),
+            ("['ssh', '-N', '-L', '1:a:1', 'db1']", ""),
+            ("['sudo', 'rsync', '-e', 'ssh -i key', 'a', 'db1:a']", ""),
+            ("['sh', '-c', 'systemctl restart ssh cron; echo ssh is up']", ""),
+            ("['sh', '-c', 'logger ssh is down']", ""),
+            ("['sh', '-c', 'GIT_SSH_COMMAND=\"ssh -i key\" git pull']", ""),
+            ("['sudo', 'tar', 'czf', 'a.tgz', '/etc/ssh', '/etc/ssl']", ""),
+        ];
+        check("[schedule.s]\ncron = '@daily'\ncommand", &rows);
     }
 
     /// Checks the warning for each value of the key with which `config` ends. An empty text means that there is none.

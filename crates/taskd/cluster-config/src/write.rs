@@ -119,6 +119,7 @@ pub(crate) fn param_entries(param: &Param) -> Vec<Entry> {
     all.word("type", &TYPES, &param.value_type);
     all.text("description", &param.description);
     all.some("default", param.default.as_deref());
+    all.some("from", param.from_date.then_some("date"));
     all.list("choices", &param.choices);
     all.some("pattern", param.pattern.as_deref());
     all.some("min", param.min);

@@ -15,7 +15,7 @@ export const newId = () => Array.from(crypto.getRandomValues(new Uint8Array(16))
 /** @type {(param: Param) => string} */
 const fieldId = ({ name }) => `param-${name}`;
 /** @type {(param: Param) => boolean} */
-const isRequired = (param) => typeof param.default !== "string";
+const isRequired = (param) => typeof param.default !== "string" && !param.from_date;
 /** @type {(value: Param["default"]) => string[]} */
 const listOf = (value) => (value ? value.split(",") : []);
 
@@ -34,7 +34,7 @@ function valueOf(param, data) {
   const control = controlOf(param);
   if (control === "checkboxes" && values.toSorted().join() === listOf(param.default).sort().join()) return undefined;
   const value = control === "checkbox" ? String(values.length > 0) : values.join();
-  return value === param.default ? undefined : value;
+  return value === (param.from_date ? "" : param.default) ? undefined : value;
 }
 
 /** @type {(event: On<HTMLFormElement>, job: JobView) => Promise<void>} */
@@ -69,7 +69,8 @@ async function submit(event, job) {
 
 /** Describes the constraints of a parameter. Only the server checks patterns, because its syntax differs from JavaScript's.
  * @type {(param: Param) => unknown[]} */
-function constraints({ type, choices, pattern, min, max }) {
+function constraints({ type, choices, pattern, min, max, from_date }) {
+  if (from_date) return ["A date such as 2026-12-01. Leave it empty for the date of the run."];
   const range = min !== undefined && max !== undefined ? `From ${min} to ${max}.` : min !== undefined ? `At least ${min}.` : max !== undefined && `At most ${max}.`;
   const list = type === "list" && !choices?.length && "Separate items with commas.";
   return [range, list, pattern && html`${type === "list" ? "Each item must" : "Must"} match <code>${pattern}</code>`].filter(Boolean);
@@ -117,7 +118,7 @@ function field(param, form) {
 /** @type {(run: RepeatedRun) => Html} */
 const repetition = ({ id, tick_ms }) => html`<div class="field">
   <label><input type="checkbox" name="repeats" value=${id} checked aria-describedby="repeats-hint" /> Keep the scheduled time</label>
-  <p id="repeats-hint" class="dim"><code>TASKD_TICK</code> is ${new Date(tick_ms).toISOString().replace(".000", "")}, as in the earlier run.</p>
+  <p id="repeats-hint" class="dim">${tick_ms === undefined ? "The nominal date is the same" : html`<code>TASKD_TICK</code> is ${new Date(tick_ms).toISOString().replace(".000", "")},`} as in the earlier run.</p>
 </div>`;
 
 /** Replaces the form for a caller who cannot start the job. The server hides defaults and choices from such a caller.

@@ -4,7 +4,7 @@ import { backfillSection } from "./backfill.js";
 import { reads } from "./cluster.js";
 import { command, quote } from "./command.js";
 import { count, isReboot, plural, span, when } from "./format.js";
-import { archiveLinks, bar, head, loading, named, nothing as empty, order, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
+import { advice, archiveLinks, bar, head, loading, named, nothing as empty, order, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
 import { BAD, isFinal, state, tone } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing, svg } from "./vendor/lit-html.js";
@@ -35,9 +35,9 @@ function stands(schedule) {
 export function schedules(matches = () => true) {
   const all = (s.schedules ?? []).filter(matches);
   if (all.length === 0) return nothing;
-  const [shown, more] = some("schedules", all, (one) => BAD.includes(became(one)) || one.trouble);
+  const [shown, more] = some("schedules", all, (one) => BAD.includes(became(one)) || one.trouble || one.waiting);
   return html`<section>
-    <h2>Schedules</h2>
+    <h2>Schedules <a class="all dim aside" href="#upcoming">Next 24 hours</a></h2>
     <table>
       ${head(["Schedule"], ["Result"], ["Last run", "wide"], ["History", "wide"], ["Cron", "wide"], ["Next run", "number"])}
       <tbody>${repeat(shown, ({ name }) => name, row)}</tbody>
@@ -50,7 +50,7 @@ function row(schedule) {
   const at = after(schedule)?.at_ms ?? schedule.last?.at_ms;
   const job = schedule.spec.task.rules?.job;
   return html`<tr>
-    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}${schedule.backfill ? html` <span class="tag">backfill</span>` : nothing}</th>
+    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}${schedule.backfill ? html` <span class="tag">backfill</span>` : nothing}${schedule.waiting ? html` <span class="tag">waits for a slot</span>` : nothing}</th>
     <td>${stands(schedule)}</td>
     <td class="wide dim">${at ? when(at, now()) : nothing}</td>
     <td class="wide">${history(schedule.recent)}</td>
@@ -59,7 +59,10 @@ function row(schedule) {
   </tr>`;
 }
 
-const took = (run) => Math.max(0, run.ended_ms - run.tick_ms);
+/** Adds the durations that an older leader reports only for the recent runs, which are in the opposite order. */
+const withDurations = (runs, recent = []) => runs.map((run, at) => ({ took_ms: recent.at(-1 - at)?.took_ms, ...run }));
+
+const took = (run) => run.took_ms ?? 0;
 
 /** A bar for each run, as high as it took long, the newest at the right. Failures are red and have the full height. */
 export function history(runs = []) {
@@ -82,7 +85,8 @@ reads("schedule", async () => {
 export function schedule() {
   if (!s.schedule) return loading("This schedule");
   if (s.schedule.missing) return empty(`Schedule ${s.filter.name} not found.`, html`<a href="#">All schedules</a>`);
-  const { name, spec, paused, trouble, next_ms, runs = [], counts, created_ms } = s.schedule;
+  const { name, spec, paused, trouble, next_ms, counts, created_ms } = s.schedule;
+  const runs = withDurations(s.schedule.runs ?? [], s.schedule.recent);
   const longest = Math.max(1, ...runs.map(took));
   const run = command(spec.task);
   const job = spec.task.rules?.job;
@@ -92,16 +96,17 @@ export function schedule() {
       <span class="acts">${archiveLinks("schedule", name)} ${order("trigger", name, "Run now", spec.task.owner)} ${isReboot(spec.cron) ? nothing : order("backfill", name, "Backfill…", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
     </header>
     <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : paused ? "This schedule will not run until it is resumed" : isReboot(spec.cron) ? "Runs on each matching node after its machine boots" : "No further runs are scheduled"}</p>
+    ${s.schedule.waiting && !trouble ? html`<p class="why waiting">${advice(...s.schedule.waiting.split("; hint: "))}</p>` : nothing}
     ${backfillSection(s.schedule)}
     <div class="columns">
       <section>
         ${runs.length === 0 ? html`<p class="dim">No ${s.schedule.backfill ? "regular " : ""}runs have finished yet.</p>` : html`<table class="bars">
           ${head(["Run"], ["State"], ["Details"], ["Duration", "number"], [html`<span>0</span><span>${span(longest)}</span>`, "bar"])}
           <tbody>${runs.map((run) => html`<tr>
-            <td><a class="open" href=${toTask(run.task)}>${when(run.tick_ms, now())}</a></td>
+            <td><a class="open" href=${toTask(run.task)}>${when(run.tick_ms, now())}</a>${run.nominal ? html`<br /><small class="dim" title=${run.nominal.zone}>for ${run.nominal.local_time.slice(0, 10)}</small>` : nothing}</td>
             <td>${state(run.state)}</td>
             <td class="dim end">${named(run.detail ?? "")}</td>
-            <td class="number">${span(took(run))}</td>
+            <td class="number">${run.took_ms === undefined ? "–" : span(run.took_ms)}</td>
             <td class="bar">${bar(0, (100 * took(run)) / longest, BAD.includes(run.state))}</td>
           </tr>`)}</tbody>
         </table>`}

@@ -8,6 +8,7 @@ import { approvalFacts, openSignals, workflowFacts } from "./gates.js";
 import { isRunAction, isRunNow, splitSuspensionHint } from "./messages.js";
 import { show } from "./output.js";
 import { advice, archivedTag, copy, copyButton, factList, isDelayed, loading, named, nothing as empty, order, progress, retry, runNow, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
+import { changeNotice } from "./repair.js";
 import { operatorActions } from "./resume.js";
 import { isSuspended, parameters, runNote, steps, workspace } from "./run.js";
 import { BAD, CAN, state } from "./states.js";
@@ -35,8 +36,8 @@ export function task() {
   if (view.failure) return empty(named(view.failure.message), delegated() ? html`<a href="#jobs">All jobs</a>` : html`<a href="#tasks">All tasks</a>`);
   const { id, spec } = view;
   const run = isRun(spec);
-  // The page of a run already offers what these commands do.
-  const redundant = run && isRunAction(why.remedy ?? "");
+  // The page of a run already offers what these commands do, and the notice of a change offers more than a retry.
+  const redundant = (run || why.outdated) && isRunAction(why.remedy ?? "");
   const hasFailed = CAN.retry.includes(view.state) || view.state === "retrying";
   return html`<article data-id=${id}>
     <header>
@@ -44,6 +45,7 @@ export function task() {
       <span class="acts">${actions(view)}</span>
     </header>
     ${isSuspended() ? suspension(why) : why.reason ? html`<p class="why">${advice(withOutput(why.reason, hasFailed && view.output_line), redundant ? null : why.remedy)}</p>` : nothing}
+    ${changeNotice(view, why.outdated, !hasHiddenParams())}
     ${acknowledgment(view)}
     ${run ? html`${runNote(why.reason)} ${openSignals()}` : nothing}
     ${view.archived ? html`<p class="acknowledged dim">This ${run ? "run" : "task"} exists only in the archive and can no longer be changed.</p>` : nothing}
@@ -134,6 +136,7 @@ function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, 
     ["Kind", !job && (rules?.workflow || step?.gate ? spec.kind : `${spec.kind}, ${retries.max ? `up to ${retries.max + 1} attempts` : "no retries"}`)],
     ["Schedule", origin && html`${delegated() ? origin.schedule : html`<a href=${toSchedule(origin.schedule)}>${origin.schedule}</a>`}${origin.backfill ? ", backfill" : origin.triggered ? ", triggered manually" : ""}`],
     ["Scheduled for", origin?.backfill && moment(origin.tick_ms)],
+    ["Nominal time", spec.nominal && `${spec.nominal.local_time.replace("T", " ")} ${spec.nominal.zone}`],
     ["Submitted", html`${when(submitted_ms, now())}, ${span(now() - submitted_ms)} ago${spec.owner ? html` by ${named(spec.owner)}` : nothing}`],
     ["Duration", duration({ started_ms: run_started_ms, finished_ms }, now())],
     ["Workspace", workspace()],

@@ -39,8 +39,9 @@ interface TaskSpec {
   kind: string;
   idempotency_key?: string | null;
   origin?: { schedule: string; tick_ms: number; backfill?: boolean } | null;
+  nominal?: { local_time: string; zone: string };
   owner?: string | null;
-  rules?: { job?: string | null; worker?: boolean; workflow?: boolean; fan_out?: object | null; step?: { job?: string; node?: string | null } | null } | null;
+  rules?: { job?: string | null; worker?: boolean; workflow?: boolean; fan_out?: object | null; poll?: object | null; step?: { job?: string; node?: string | null } | null } | null;
 }
 
 /** A payload or result that its task only refers to. */
@@ -90,6 +91,14 @@ interface StepEvent {
 interface Why {
   reason: string;
   remedy?: string | null;
+  outdated?: Outdated;
+}
+
+/** A change to the schedule or the job of a run, which a retry does not use. */
+interface Outdated {
+  reason: string;
+  remedy: string;
+  schedule?: string;
 }
 
 interface ScheduleView {
@@ -97,6 +106,22 @@ interface ScheduleView {
   spec: { task: TaskSpec; zone: string };
   next_ms: number[];
   backfill?: Backfill;
+}
+
+interface Upcoming {
+  runs: UpcomingRun[];
+  truncated: boolean;
+  paused: string[];
+}
+
+interface UpcomingRun {
+  schedule: string;
+  at_ms: number;
+  zone: string;
+  zone_time: string;
+  cron: string;
+  job: string | null;
+  frequent: boolean;
 }
 
 interface Backfill {
@@ -133,6 +158,7 @@ interface Param {
   description?: string;
   default?: string | null;
   choices?: string[];
+  from_date?: boolean;
   pattern?: string;
   min?: number;
   max?: number;
@@ -148,6 +174,7 @@ interface StepOutline {
   rollback?: boolean;
   conditional?: boolean;
   allow_failure?: boolean;
+  poll?: object;
 }
 
 interface RunSummary extends Timed {

@@ -94,7 +94,7 @@ pub(super) fn check_run_lock(job: &Job, key: &str) -> Result<(), String> {
 fn check_selector(job: &Job, text: &str, allows_list: bool) -> Result<(), String> {
     let param =
         param_in(job, text).ok_or_else(|| format!("{text} cannot select nodes or locks: use a parameter"))?;
-    let is_constrained = !param.choices.is_empty() || param.pattern.is_some();
+    let is_constrained = !param.choices.is_empty() || param.pattern.is_some() || param.from_date;
     match param.value_type {
         ParamType::List if !allows_list => Err(format!("{text} is a list, which cannot be part of a key")),
         ParamType::List | ParamType::String if !is_constrained => Err(format!(
@@ -171,6 +171,7 @@ impl Scope<'_> {
         }
         self.reject("env", command.env.iter().flat_map(|(name, value)| [name, value]), report);
         self.reject("secret", command.secrets.values(), report);
+        self.reject("env_file", &command.env_files, report);
         self.reject("cwd", &command.cwd, report);
         self.reject("user", &command.user, report);
         self.reject("stdin", &command.stdin, report);

@@ -214,6 +214,7 @@ fn parameters_select_nodes_and_locks_and_are_not_expanded_again() {
         crate::params::resolve(
             &job,
             &[("zones", zones), ("db", db)].map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            None,
         )
     };
     for (zones, db, error) in [("", "x", "empty"), ("a|b", "x", "\"|\""), ("a", "\u{1}job j", "invalid lock")]

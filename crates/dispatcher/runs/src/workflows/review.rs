@@ -249,6 +249,7 @@ fn check_task(engine: &Engine, run: &Task, spec: &TaskSpec) -> Result<(), String
         (!rules.after.is_empty(), "after"),
         (rules.job.is_some() || rules.fan_out.is_some(), "job or all_nodes"),
         (spec.origin.is_some(), "origin"),
+        (spec.nominal.is_some(), "nominal"),
     ];
     if let Some((_, option)) = options.iter().find(|(is_set, _)| *is_set) {
         return Err(format!("cannot use {option} in a step"));

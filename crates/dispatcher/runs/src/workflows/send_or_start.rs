@@ -92,6 +92,7 @@ fn check_workflow(engine: &Engine, spec: &TaskSpec) -> Result<(), ApiError> {
         (!rules.after.is_empty(), "after"),
         (rules.job.is_some(), "job"),
         (spec.origin.is_some(), "origin"),
+        (spec.nominal.is_some(), "nominal"),
     ];
     if let Some((_, option)) = options.iter().find(|(is_set, _)| *is_set) {
         return Err(invalid(format!("cannot use {option} in a workflow that a message starts")));

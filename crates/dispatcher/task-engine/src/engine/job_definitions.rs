@@ -26,7 +26,8 @@ impl Engine {
                 .change(id, |task| task.run.get_or_insert_default().locks = jobs::run_locks(&job, &params));
         }
         let task = self.db.get(id).filter(|_| !self.db.has_entry(Owner::Task(id), &name));
-        let resolved = task.map(|task| self.jobs.resolve(&task.spec)).transpose();
+        let nominal = task.and_then(|task| crate::nominal_time(&self.db, task));
+        let resolved = task.map(|task| self.jobs.resolve_at(&task.spec, nominal.as_ref())).transpose();
         let resolved = resolved.map_err(|error| error.message)?;
         if let Some((job, params)) = resolved.flatten() {
             let locks = jobs::run_locks(job, &params);

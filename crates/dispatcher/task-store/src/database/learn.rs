@@ -88,6 +88,10 @@ impl Database {
                 }
                 Record::Schedule(schedule) => {
                     self.schedule_names.insert(schedule.name.clone(), key);
+                    if let Some(replaced) = self.schedules.get(&key) {
+                        self.job_zones.remove(key, replaced);
+                    }
+                    self.job_zones.insert(key, &schedule);
                     self.schedules.insert(key, *schedule);
                 }
                 Record::Node(node) => self.settings.replay_node(key, *node),
@@ -126,6 +130,7 @@ impl Database {
         }
         if let Some(schedule) = self.schedules.remove(&key) {
             self.schedule_names.remove(&schedule.name);
+            self.job_zones.remove(key, &schedule);
             self.finished.schedule_removed(&schedule.name);
         }
         self.settings.unlearn(key);

@@ -1,8 +1,9 @@
 //! Schedules in the database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::TaskId;
+use proto::job::JobName;
 use proto::schedule::ScheduleName;
 
 use super::Database;
@@ -30,10 +31,39 @@ impl UnfinishedRuns {
     }
 }
 
+/// The time zone and the key of each schedule that runs a job, by job. With this index, a manual run finds
+/// its zone without a scan of all schedules.
+#[derive(Debug, Default)]
+pub(super) struct JobZones(BTreeMap<JobName, BTreeSet<(String, u128)>>);
+
+impl JobZones {
+    pub(super) fn insert(&mut self, key: u128, schedule: &Schedule) {
+        if let Some(job) = &schedule.spec.task.rules().job {
+            self.0.entry(job.clone()).or_default().insert((schedule.spec.zone.clone(), key));
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: u128, schedule: &Schedule) {
+        let Some(job) = &schedule.spec.task.rules().job else { return };
+        let Some(zones) = self.0.get_mut(job) else { return };
+        zones.remove(&(schedule.spec.zone.clone(), key));
+        if zones.is_empty() {
+            self.0.remove(job);
+        }
+    }
+}
+
 impl Database {
     /// Returns the schedule with this name.
     pub fn schedule(&self, name: &ScheduleName) -> Option<&Schedule> {
         self.schedule_names.get(name).and_then(|key| self.schedules.get(key))
+    }
+
+    /// Returns the time zone of the schedules that run a job, or `None` if there are none or they differ.
+    pub fn zone_of_job(&self, job: &JobName) -> Option<&str> {
+        let zones = self.job_zones.0.get(job)?;
+        let ((first, _), (last, _)) = zones.first().zip(zones.last())?;
+        (first == last).then_some(first)
     }
 
     /// Returns the schedule whose record has this key.
@@ -109,6 +139,7 @@ impl Database {
         let key = schedule_key(&schedule.name);
         schedule.revision = schedule.revision.max(self.revision_first);
         self.schedule_names.insert(schedule.name.clone(), key);
+        self.job_zones.insert(key, &schedule);
         self.schedules.insert(key, schedule);
         self.schedules_dirty.insert(key);
     }
@@ -117,7 +148,9 @@ impl Database {
     pub fn change_schedule(&mut self, key: u128, change: impl FnOnce(&mut Schedule)) {
         if let Some(schedule) = self.schedules.get_mut(&key) {
             let counts = schedule.progress.counts;
+            self.job_zones.remove(key, schedule);
             change(schedule);
+            self.job_zones.insert(key, schedule);
             self.tally.count_skipped(schedule, counts);
             schedule.revision += 1;
             self.schedules_dirty.insert(key);
@@ -128,6 +161,7 @@ impl Database {
     pub fn remove_schedule(&mut self, key: u128) {
         let Some(schedule) = self.schedules.remove(&key) else { return };
         self.schedule_names.remove(&schedule.name);
+        self.job_zones.remove(key, &schedule);
         self.remove_entry(Owner::ScheduleResults, schedule.name.as_str());
         self.finished.schedule_removed(&schedule.name);
         self.schedules_dirty.remove(&key);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::history::Steps;
 use proto::output::OutputSizes;
-use proto::schedule::Origin;
+use proto::schedule::{NominalTime, Origin};
 use proto::task::{Attempt, AttemptEnd, Leftovers, LostPolicy, Retries, Rules, TaskSpec, Usage};
 use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 use serde::{Serialize, Serializer};
@@ -40,6 +40,8 @@ pub(super) struct Spec {
     rules: Option<Box<Rules>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<Box<Origin>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nominal: Option<Box<NominalTime>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<Box<str>>,
 }

@@ -69,7 +69,8 @@ impl Fingerprint {
     }
 }
 
-/// Returns the checksum of everything but the payload, the owner, the origin, and the fields that the leader derives from the payload.
+/// Returns the checksum of everything but the payload, the owner, the origin, the nominal time, and the
+/// fields that the leader derives from the payload.
 fn options(spec: &TaskSpec) -> u32 {
     let mut rules = spec.rules().clone();
     rules.after.sort_by_key(|dependency| (dependency.task, dependency.on as u8));
@@ -82,7 +83,15 @@ fn options(spec: &TaskSpec) -> u32 {
     // The leader names an unnamed run after its job.
     let name =
         spec.name.clone().filter(|name| spec.rules().job.as_ref().is_none_or(|job| job.as_str() != name));
-    let spec = TaskSpec { payload: Vec::new(), name, owner: None, origin: None, rules, ..spec.clone() };
+    let spec = TaskSpec {
+        payload: Vec::new(),
+        name,
+        owner: None,
+        origin: None,
+        nominal: None,
+        rules,
+        ..spec.clone()
+    };
     // Defaults are left out, so that options added by later releases do not change the result.
     let mut encoded = Vec::new();
     let written =

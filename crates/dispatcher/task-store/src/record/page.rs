@@ -29,6 +29,7 @@ impl Page {
         let mut bytes = VIEW + texts.into_iter().flatten().map(str::len).sum::<usize>();
         bytes += spec.labels.iter().map(|(key, value)| 8 + key.len() + value.len()).sum::<usize>();
         bytes += spec.origin.as_ref().map_or(0, |origin| ORIGIN + origin.schedule.as_str().len());
+        bytes += NOMINAL * usize::from(spec.nominal.is_some());
         bytes += proto::job::BRIEF_PARAMS_BYTES_MAX * usize::from(spec.rules().job.is_some());
         bytes += PROGRESS * usize::from(task.progress.is_some());
         bytes += ACKNOWLEDGMENT * usize::from(task.acknowledged.is_some());
@@ -73,6 +74,9 @@ const RECORD_OVERHEAD: u64 = 1_024;
 /// Bytes that an [`Origin`](proto::schedule::Origin) needs besides the name of its schedule.
 const ORIGIN: usize = 70;
 
+/// Bytes that a [`NominalTime`](proto::schedule::NominalTime) needs, with the longest name of a zone.
+const NOMINAL: usize = 80;
+
 /// Bytes that the options of a run or the position of a step need.
 const RUN: usize = 300;
 
@@ -89,6 +93,9 @@ const USAGE: usize = 80;
 /// Bytes that the sizes of an attempt's live output need.
 const OUTPUT: usize = 50;
 
+/// Bytes that the options and the state of a polling task need, without its exit codes.
+const POLL: usize = 130;
+
 /// Bytes that one dependency on another task needs in a record.
 const DEPENDENCY: usize = 80;
 
@@ -103,6 +110,7 @@ pub fn rules_bytes(spec: &TaskSpec) -> usize {
         + limits
         + rules.after.len() * DEPENDENCY
         + rules.permanent_exit_codes.len() * 12
+        + rules.poll.as_ref().map_or(0, |poll| POLL + poll.exit_codes.len() * 4)
         + placement
         + rules.keys.as_deref().map_or(0, keys_bytes)
         + RUN * usize::from(rules.job.is_some() || rules.step.is_some() || rules.fan_out.is_some())

@@ -199,8 +199,10 @@ impl Task {
             task: self.id,
             tick_ms: origin.tick_ms,
             triggered: origin.triggered,
+            nominal: self.spec.nominal.clone(),
             state: self.state(),
             ended_ms: self.finished_ms?,
+            took_ms: self.as_recent_run()?.took_ms,
             node: last.map(|attempt| attempt.node.clone()),
             detail: self.note.as_deref().map(str::to_owned).or(end),
         })

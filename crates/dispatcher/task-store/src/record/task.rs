@@ -1,6 +1,7 @@
 //! The record of a task.
 
 mod restored;
+mod suspicion;
 mod transition;
 
 use std::collections::BTreeMap;
@@ -13,9 +14,10 @@ use proto::progress::{self, Checkpoint};
 use proto::task::{Attempt, AttemptEnd, Dependency, TaskSpec, TaskState, TaskView};
 use serde::{Deserialize, Serialize};
 
+pub use self::suspicion::Suspicion;
 pub use self::transition::Transition;
 use super::failure::OutputLine;
-use super::{Charge, Returned, RunRecord, compact};
+use super::{Charge, Polling, Returned, RunRecord, compact};
 
 /// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
 pub(super) const ATTEMPTS_KEPT: usize = 8;
@@ -71,9 +73,18 @@ pub struct Task {
     /// Numbers of consecutive attempts that were interrupted through no fault of the task and did not consume a retry.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub spared: Spared,
+    /// See [`polling`](Self::polling).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) polling: Option<Box<Polling>>,
     /// True if a worker has reported that the task's attempts need a process of their own. Release 0.3 drops this flag.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub isolated: bool,
+    /// True while the newest attempt runs on a single-process worker.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub shares_process: bool,
+    /// Set if the task may have crashed such a worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspicion: Option<Box<Suspicion>>,
     /// The newest attempts, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty", serialize_with = "compact::attempts")]
     pub attempts: Vec<Attempt>,
@@ -153,7 +164,10 @@ impl Task {
             failed: 0,
             lost: 0,
             spared: Spared::default(),
+            polling: None,
             isolated: false,
+            shares_process: false,
+            suspicion: None,
             attempts: Vec::new(),
             waits_for: Vec::new(),
             note: None,
@@ -220,20 +234,22 @@ impl Task {
         self.attempts.iter().rev().find(|attempt| attempt.number == number)
     }
 
-    /// Adds an attempt. If there are too many, the oldest finished attempt is dropped.
-    pub fn push_attempt(&mut self, attempt: Attempt) {
+    /// Adds an attempt. If there are too many, the oldest finished attempt is dropped and returned.
+    pub fn push_attempt(&mut self, attempt: Attempt) -> Option<Attempt> {
         self.attempt_count = attempt.number;
         (self.progress, self.left) = (None, None);
+        let mut dropped = None;
         if self.attempts.len() >= ATTEMPTS_KEPT
             && let Some(oldest) = self.attempts.iter().position(|attempt| attempt.end.is_some())
         {
-            self.attempts.remove(oldest);
+            dropped = Some(self.attempts.remove(oldest));
         }
         if self.attempts.is_empty() {
             // Most tasks have one attempt, but `push` would allocate space for four.
             self.attempts.reserve_exact(1);
         }
         self.attempts.push(attempt);
+        dropped
     }
 
     /// Records an attempt's outcome and finish time, unless it already has an outcome.
@@ -244,6 +260,7 @@ impl Task {
             attempt.end = Some(shorten(end));
             attempt.ended_ms = Some(at_ms);
             if number == self.attempt_count {
+                self.shares_process = false;
                 (self.progress, self.left) = (None, None);
             }
         }
@@ -263,6 +280,7 @@ impl Task {
                 idempotency_key: self.spec.idempotency_key.clone(),
                 rules: self.spec.rules.clone(),
                 origin: self.spec.origin.clone(),
+                nominal: self.spec.nominal.clone(),
                 owner: self.spec.owner.clone(),
                 ..self.spec
             }

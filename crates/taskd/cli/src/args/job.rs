@@ -37,7 +37,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"timeout_ms\", \"schedules\": [NAME…], \"recent\": [SUMMARY…],
             \"commands\": {STEP: [ARGUMENT…]}, for operators}
   PARAM    {\"name\", \"description\", \"type\", \"default\", \"choices\", \"pattern\",
-            \"min\", \"max\", \"allow_dash\"}
+            \"min\", \"max\", \"allow_dash\", \"from_date\"}
   OUTLINE  {\"name\", \"kind\", \"after\": [{\"step\", \"on\", \"or_skipped\"}…],
             \"for_each\": bool, \"all_nodes\": bool, \"undoes\", \"conditional\",
             \"allow_failure\"}
@@ -132,7 +132,7 @@ pub(crate) struct RunArgs {
     /// Value of a parameter (repeatable)
     #[arg(long = "param", value_name = "KEY=VALUE", value_parser = parse_pair)]
     pub(crate) params: Vec<(String, String)>,
-    /// Repeat this run of the job, with its scheduled time (TASKD_TICK) and, unless --param replaces them, its parameters
+    /// Repeat this run with the current definition, its scheduled time (TASKD_TICK, TASKD_DATE) and, unless --param replaces them, its parameters
     #[arg(long, value_name = "RUN")]
     pub(crate) again: Option<String>,
     /// Wait for the run to finish, and report the progress of its steps

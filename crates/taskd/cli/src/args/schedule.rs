@@ -16,6 +16,9 @@ use super::{Common, WorkArgs};
 With -o json (stable: fields may be added, but are never renamed or removed):
   list      {\"schedules\": [SCHEDULE…]}
   show      SCHEDULE
+  upcoming  {\"since_ms\", \"until_ms\", \"truncated\": bool, \"paused\": [NAME…],
+             \"runs\": [{\"schedule\", \"at_ms\", \"zone\", \"zone_time\", \"cron\",
+               \"job\", \"frequent\": bool}…]}
   add, pause, resume, remove
             {\"changed\": bool, \"schedule\": SCHEDULE}
   trigger   {\"task\": ID, \"schedule\": SCHEDULE}
@@ -29,6 +32,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
              \"next_ms\": [times of the next runs; only one in a list],
              \"counts\": {\"tasks\", \"overlapped\", \"missed\"},
              \"trouble\": SENTENCE or null,
+             \"waiting\": SENTENCE, if a run waits for a slot,
              \"zone_data\": IANA time zone database version, such as \"2026f\",
              \"backfill\": BACKFILL, if there is one}
   BACKFILL  {\"first_ms\", \"last_ms\", \"parallel\", \"total\", \"active\",
@@ -87,6 +91,13 @@ cluster can have up to 10,000 schedules.")]
 To list earlier runs, use `taskd task list --history --schedule NAME`. To compare
 their durations, use `taskd trends --schedule NAME`.")]
     Show(Name),
+    /// List the next runs of all schedules, in local time and in each schedule's time zone
+    #[command(after_help = "\
+A schedule with more than 32 runs in the period is listed once, at its next run.
+The list has at most 1,000 runs. Times do not include --jitter.")]
+    Upcoming(UpcomingArgs),
+    /// Print the output of the latest run of a schedule that has started
+    Logs(ScheduleLogsArgs),
     /// Pause a schedule; running tasks are not affected
     Pause(Name),
     /// Resume a schedule; runs that were due during the pause are skipped
@@ -98,9 +109,13 @@ was ahead. Runs that started too early are not repeated.")]
     Remove(Name),
     /// Run a schedule's task immediately, even if the schedule is paused, and print the task ID
     #[command(after_help = "\
-A triggered run does not delay scheduled runs and is ignored by --overlap. If
-runs must never overlap, add a --lock to the schedule.")]
-    Trigger(Name),
+Examples:
+  taskd schedule trigger nightly
+  taskd schedule trigger nightly --again 3f2a
+
+Without --again, the run starts regardless of --overlap. If runs must never
+overlap, add a --lock to the schedule.")]
+    Trigger(TriggerArgs),
     /// Run a schedule for a past range of its scheduled times, oldest first
     #[command(after_help = "\
 Examples:
@@ -111,11 +126,34 @@ Examples:
 
 Both ends are included, and a date includes its whole day. A time without an
 offset is in the schedule's time zone. The range can contain up to 10,000
-scheduled times, and each run receives its own in TASKD_TICK.
+scheduled times, and each run receives its own TASKD_TICK and TASKD_DATE.
 
 The backfill continues after the command exits, and after a run fails. To see its
 progress, use `taskd schedule show`. A schedule has one backfill at a time.")]
     Backfill(BackfillArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UpcomingArgs {
+    /// Length of the period, up to 31d
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+    pub(crate) within: Duration,
+    /// Time zone of the local times [default: from TZ, or this machine's time zone]
+    #[arg(long = "tz", value_name = "ZONE")]
+    pub(crate) zone: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ScheduleLogsArgs {
+    /// Name of the schedule
+    #[arg(value_name = "NAME")]
+    pub(crate) name: ScheduleName,
+    /// Stream new output until the run finishes; also waits for a queued run
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Print only the last N lines of the existing output
+    #[arg(long, value_name = "N")]
+    pub(crate) tail: Option<usize>,
 }
 
 #[derive(Debug, Args)]
@@ -200,6 +238,16 @@ impl From<OverlapArg> for Overlap {
             OverlapArg::Replace => Self::Replace,
         }
     }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TriggerArgs {
+    /// Name of the schedule
+    #[arg(value_name = "NAME")]
+    pub(crate) name: ScheduleName,
+    /// Run the current definition for the scheduled time of this run, subject to the overlap policy
+    #[arg(long, value_name = "RUN")]
+    pub(crate) again: Option<String>,
 }
 
 #[derive(Debug, Args)]

@@ -41,7 +41,9 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   retry --with-dependents
                        {\"id\", \"dependents\": [ID…]}
   wait                 [TASK…]
-  why                  {\"id\", \"state\", \"reason\", \"remedy\"}
+  why                  {\"id\", \"state\", \"reason\", \"remedy\",
+                        \"outdated\": {\"reason\", \"remedy\"} if the run's
+                          schedule or job has changed}
   TASK     {\"id\", \"revision\", \"state\", \"spec\": SPEC, \"submitted_ms\",
             \"finished_ms\", \"not_before_ms\", \"attempt_count\",
             \"attempts\": [ATTEMPT…], \"waits_for\": [{\"task\", \"on\"}…],
@@ -58,7 +60,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"retries\": {\"max\", \"backoff_ms\", \"backoff_ms_max\"},
             \"run_timeout_ms\", \"on_lost\", \"idempotency_key\",
             \"rules\": RULES or null, \"origin\": {\"schedule\", \"tick_ms\",
-            \"triggered\": bool} or null}
+            \"triggered\": bool} or null,
+            \"nominal\": {\"local_time\", \"zone\"}}
   RULES    {\"start_at_ms\", \"delay_ms\", \"queue_timeout_ms\",
             \"after\": [{\"task\", \"on\": \"success\"|\"failure\"|\"always\"}…],
             \"limits\": [{\"key\", \"max\"}…], \"permanent_exit_codes\",
@@ -70,7 +73,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
             \"fan_out\": {\"all_nodes\", \"parallel\", \"stop_on_failure\"},
             \"step\": {\"run\", \"job\", \"step\", \"index\", \"node\", \"round\"},
             \"jitter_ms\", \"stop_grace_ms\", \"warn_after_ms\",
-            \"disconnect_tolerance_ms\"};
+            \"disconnect_tolerance_ms\",
+            \"poll\": {\"timeout_ms\", \"interval_ms\", \"exit_codes\"}};
             unset fields are omitted
   ATTEMPT  {\"number\", \"node\", \"incarnation\", \"token\": {\"cluster\", \"epoch\"},
             \"grant\", \"assigned_ms\", \"started_ms\" (by the node's clock),

@@ -129,12 +129,14 @@ pub(super) fn runs<'a>(
 
 fn param(param: &Param) -> Row {
     let value_type = match param.value_type {
+        ParamType::String if param.from_date => "date",
         ParamType::String => "string",
         ParamType::Integer => "integer",
         ParamType::Boolean => "boolean",
         ParamType::List => "list",
     };
     let default = match param.default.as_deref() {
+        None if param.from_date => "(the run's date)",
         None => "(required)",
         Some("") => "(empty)",
         Some(value) => value,
@@ -162,6 +164,7 @@ fn step(step: &StepOutline) -> Row {
             .map(|setup| format!("undoes {setup}{}", if step.rollback { " on failure" } else { "" })),
         step.conditional.then(|| "conditional".to_owned()),
         step.allow_failure.then(|| "may fail".to_owned()),
+        step.poll.as_deref().map(|poll| format!("polls {}", proto::task::poll::timing(poll))),
     ];
     let runs = traits.into_iter().flatten().fold(runs.to_owned(), |all, next| format!("{all}, {next}"));
     let after = step.after.iter().map(|dependency| match dependency.on {

@@ -34,6 +34,7 @@ pub(crate) fn run(run: &RunView, all_items: bool) -> String {
     rows.extend(run.workflow.as_deref().into_iter().flat_map(workflow_rows));
     rows.extend(run.params.iter().map(|(name, value)| ("parameter", format!("{name}={value}"))));
     rows.extend(task.spec.origin.as_ref().map(|origin| ("schedule", origin.schedule.to_string())));
+    rows.extend(task.spec.nominal.as_ref().map(|nominal| ("nominal time", nominal.to_string())));
     rows.extend(task.spec.owner.as_ref().map(|owner| ("owner", owner.to_string())));
     rows.push(("submitted", format!("{} ({} ago)", date(task.submitted_ms), ago(task.submitted_ms))));
     rows.push(("duration", output::duration(task)));

@@ -45,6 +45,7 @@ pub(super) fn read<'a, 'i>(
         description: description(&mut keys),
         value_type: given_type.or(implied_type).unwrap_or_default(),
         default: default.and_then(|field| parameter(&field, keys.problems)),
+        from_date: keys.word("from", &[("date", true)]).unwrap_or(false),
         choices: choices.iter().filter_map(|field| parameter(field, keys.problems)).collect(),
         pattern: pattern.map(str::to_owned),
         min,

@@ -201,6 +201,28 @@ fn each_key_for_rollbacks_and_reboots_requires_the_fifth_level_and_appears_in_th
 }
 
 #[test]
+fn a_date_parameter_requires_the_seventh_level_and_has_no_other_source() {
+    let job = |keys: &str| {
+        format!(
+            "[job.j]\nstep.a = {{ command = ['a', '{{day}}'], once = true }}\nparams.day = {{ {keys} }}\n\
+             [schedule.s]\ncron = '@daily'\njob = 'j'"
+        )
+    };
+    let config = good(&job("from = 'date'"));
+    assert_eq!(config.workload_feature().level(), level::SEVENTH);
+    let lines = diff(&Default::default(), &config.workload);
+    assert!(lines.concat().contains(r#"from "date""#), "{lines:#?}");
+    for (keys, message) in [
+        ("from = 'today'", r#"expected one of "date""#),
+        ("from = 'date', default = '2026-01-01'", "cannot combine"),
+        ("from = 'date', type = 'list'", "cannot combine"),
+    ] {
+        let errors = parse(&job(keys), NOW_MS).expect_err(keys);
+        assert!(errors.0.len() == 1 && errors.0[0].what.contains(message), "{keys}: {errors}");
+    }
+}
+
+#[test]
 fn keys_for_rollbacks_and_reboots_that_cannot_work_are_rejected() {
     let rollback = "step.b = { command = ['b'], undoes = 'a', on = 'failure' }";
     let reboot = "step.r = { command = ['r'], reboot = true, label.node = 'n1', after = ['a'] }";
@@ -252,4 +274,19 @@ fn once_causes_a_warning_before_a_rollback_and_on_each_node() {
     }
     let job = job.replace(", once = true", "") + "step.d = { command = ['d'], undoes = 'c', on = 'failure' }";
     assert!(good(&job).job_warnings().concat().contains("dump.after: a resumed run"));
+}
+
+#[test]
+fn polling_and_files_of_variables_need_their_level_even_with_empty_values() {
+    for (keys, feature) in [
+        ("poll_timeout = '1h'", Feature::Polling),
+        ("poll_on = []", Feature::Polling),
+        ("env_file = ['app.env']\nfifo = false", Feature::EnvFiles),
+        ("env_file = []", Feature::EnvFiles),
+    ] {
+        for section in ["[job.a.step.b]", "[schedule.a]\ncron = '@daily'"] {
+            let text = format!("{section}\ncommand = ['true']\n{keys}");
+            assert_eq!(good(&text).workload_feature(), feature, "{text}");
+        }
+    }
 }

@@ -124,7 +124,7 @@ fn inputs(schemas: &mut Map<String, Value>) {
     fields.insert("id".to_owned(), json!({ "$ref": "#/components/schemas/TaskId" }));
     let payload = json!({ "type": "object", "additionalProperties": true, "description": "JSON input for the task's service." });
     fields["payload"]["oneOf"].as_array_mut().expect("forms").push(payload);
-    fields.retain(|name, _| !["origin", "owner"].contains(&name.as_str()));
+    fields.retain(|name, _| !["nominal", "origin", "owner"].contains(&name.as_str()));
     let mut document = task_spec::schema();
     for (name, option) in document["properties"].as_object_mut().expect("options") {
         generators::simplify_option(option);

@@ -214,7 +214,10 @@ impl Engine {
             disconnect_tolerance_ms,
             // Other attempts in the same process would outlive their lease.
             isolate: Some(
-                task.isolated || task.spec.on_lost == LostPolicy::Fail || disconnect_tolerance_ms.is_some(),
+                task.isolated
+                    || task.suspicion.is_some()
+                    || task.spec.on_lost == LostPolicy::Fail
+                    || disconnect_tolerance_ms.is_some(),
             ),
             locked: is_locked(&self.db, &self.jobs, task),
             // A lost step would overlap with its cleanup.
@@ -225,6 +228,7 @@ impl Engine {
             inputs,
             stop_grace_ms: task.spec.rules().stop_grace_ms,
             origin: self.origin_of(task).cloned().map(Box::new),
+            nominal: crate::nominal_time(&self.db, task).map(Box::new),
             step,
             workflow: None,
         };
