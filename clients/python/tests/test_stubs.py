@@ -1,10 +1,10 @@
 """Replaced handlers in test mode."""
 
-from datetime import date
+from datetime import date, datetime
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from taskd_worker import App, Flow, TaskFailed
+from taskd_worker import App, Flow, NominalTime, TaskFailed, context
 
 app = App("stubs", edition="0.6")
 DAY = date(2030, 1, 1)
@@ -24,6 +24,26 @@ def payment(flow: Flow, day: date) -> date:
 @app.workflow
 def order(flow: Flow) -> int:
     return flow.run("payment", payment.step(DAY)).year
+
+
+def test_steps_have_the_nominal_time_of_their_workflow() -> None:
+    seen: list[NominalTime | None] = []
+
+    def record(day: date) -> date:
+        seen.append(context().nominal_time)
+        return day
+
+    with app.testing() as tasks:
+        tasks.stub(charge, record)
+        order.submit().result()
+        tasks.set_nominal_time("2026-03-29T02:30:00", "Europe/Berlin")
+        sleeping = order.submit()
+        tasks.set_nominal_time("2026-03-30T02:30:00")
+        sleeping.result()
+        for text in ["2026-03-29", "2026-02-30T00:00:00", "2026-03-29T02:30:00Z"]:
+            with pytest.raises(ValueError, match=r"local time|range"):
+                tasks.set_nominal_time(text)
+    assert seen == [None, NominalTime(date(2026, 3, 29), datetime(2026, 3, 29, 2, 30), "Europe/Berlin")]
 
 
 @pytest.mark.parametrize("mock", [Mock, AsyncMock])

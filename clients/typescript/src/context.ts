@@ -14,6 +14,16 @@ export interface Origin {
   readonly triggered: boolean;
 }
 
+/** The local date and time that a run is for. It does not depend on when the run starts. */
+export interface NominalTime {
+  /** The date, such as `2026-01-01`. */
+  readonly date: string;
+  /** The time, such as `2026-01-01T00:30:00`. It can be a time that a clock change has skipped. */
+  readonly localTime: string;
+  /** The IANA name of the time zone, such as `Europe/Berlin`. */
+  readonly zone: string;
+}
+
 /** The step of a job or a workflow that a task belongs to. */
 export interface RunStep {
   /** The ID of the run. */
@@ -51,6 +61,8 @@ export interface Context {
   readonly headers: Readonly<Record<string, Json>>;
   /** The schedule that created the task or its run. */
   readonly origin: Origin | undefined;
+  /** The local date and time that the task is for, if it belongs to a schedule or to a job's run. */
+  readonly nominalTime: NominalTime | undefined;
   /** The step of a job or a workflow that the task belongs to. */
   readonly step: RunStep | undefined;
   /** The outcomes of the task's dependencies. Throws `Fail` if a result cannot be read. */

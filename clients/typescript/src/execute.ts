@@ -202,7 +202,7 @@ function createContext(
   checkpoint: Json | undefined,
   controls: Controls,
 ): Context {
-  const { origin, step, inputs = [] } = start;
+  const { origin, nominal, step, inputs = [] } = start;
   return {
     id: start.attempt.task,
     kind: start.kind,
@@ -215,6 +215,11 @@ function createContext(
       schedule: origin.schedule,
       tick: new Date(origin.tick_ms),
       triggered: origin.triggered ?? false,
+    },
+    nominalTime: nominal && {
+      date: nominal.local_time.slice(0, 10),
+      localTime: nominal.local_time,
+      zone: nominal.zone,
     },
     step: step && { run: step.run, job: step.job ?? step.workflow ?? "", name: step.step, index: step.index },
     get inputs() {

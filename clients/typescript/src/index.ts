@@ -1,6 +1,6 @@
 export { App, type AppOptions, type ScheduleOptions } from "./app.js";
 export type { Codec } from "./codec.js";
-export { context, type Context, type Input, type Origin, type RunStep } from "./context.js";
+export { context, type Context, type Input, type NominalTime, type Origin, type RunStep } from "./context.js";
 export type { DefinitionOptions, Failure, WorkflowOptions } from "./definition.js";
 export {
   Fail,

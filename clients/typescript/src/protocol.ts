@@ -66,6 +66,7 @@ export interface Start {
   locked?: boolean;
   failure?: { id: string; state: string; error?: RemoteError };
   origin?: { schedule: string; tick_ms: number; triggered?: boolean };
+  nominal?: { local_time: string; zone: string };
   step?: {
     run: string;
     job?: string;

@@ -32,6 +32,24 @@ it("replaces a task, a child and a task of another app until test mode ends", as
   assert.equal(await (await price.submit(1)).result(), 100);
 });
 
+it("gives steps the nominal time of their workflow", async () => {
+  const app = new App("shop");
+  const read = app.task("read", () => ({ ...context().nominalTime }));
+  const report = app.workflow("report", async (flow) => {
+    await flow.sleep("pause", "1h");
+    return [context().nominalTime?.date, await flow.run("read", read.step())];
+  });
+  const tasks = app.testing();
+  assert.deepEqual(await (await read.submit()).result(), {});
+  const nominal = { date: "2026-03-29", localTime: "2026-03-29T02:30:00", zone: "Europe/Berlin" };
+  tasks.setNominalTime(nominal.localTime, nominal.zone);
+  const sleeping = await report.submit();
+  tasks.setNominalTime("2026-03-30T02:30:00");
+  assert.deepEqual(await sleeping.result(), [nominal.date, nominal]);
+  for (const text of ["2026-03-29", "2026-02-30T00:00:00", "2026-03-29T02:30:00Z"])
+    assert.throws(() => tasks.setNominalTime(text), /invalid local time/);
+});
+
 it("has the retries and the hooks of its task", async () => {
   const app = new App("shop");
   const attempts: number[] = [];

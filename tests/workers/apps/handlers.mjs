@@ -82,11 +82,12 @@ const handlers = {
   },
 
   describe_step(...args) {
-    const { step, origin, inputs } = context();
+    const { step, origin, nominalTime, inputs } = context();
     return {
       args,
       step: step ? [step.run, step.job, step.name, step.index ?? null] : null,
       origin: origin ? [origin.schedule, origin.tick.getTime(), origin.triggered] : null,
+      nominal: nominalTime ? [nominalTime.date, nominalTime.localTime, nominalTime.zone] : null,
       inputs: inputs.map(({ state, result, error }) => [state, result, error?.type ?? null]),
     };
   },

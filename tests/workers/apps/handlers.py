@@ -125,10 +125,12 @@ def describe() -> list[Any]:
 def describe_step(*args: Any) -> dict[str, Any]:
     attempt = context()
     step, origin = attempt.step, attempt.origin
+    nominal = attempt.nominal_time
     return {
         "args": args,
         "step": step and [step.run, step.job, step.name, step.index],
         "origin": origin and [origin.schedule, round(origin.tick.timestamp() * 1000), origin.triggered],
+        "nominal": nominal and [str(nominal.date), nominal.local_time.isoformat(), nominal.zone],
         "inputs": [[each.state, each.result, each.error and each.error.type] for each in attempt.inputs],
     }
 

@@ -236,9 +236,11 @@ def jobs(site: Site) -> None:
     client, job = site.shared, f"{site.sdk}-fan-out"
     run = client.submit_job(job, key="once", parts=["a", "b c"], level=7)
     assert client.submit_job(job, key="once") == run
+    local_time = site.node.get(f"/v1/tasks/{run}")["spec"]["nominal"]["local_time"]
+    common = {"origin": None, "nominal": [local_time[:10], local_time, "UTC"], "inputs": []}
     assert client.result(run) == {
         "each": [
-            {"args": [item, 7], "step": [run, job, "each", index], "origin": None, "inputs": []}
+            {"args": [item, 7], "step": [run, job, "each", index], **common}
             for index, item in enumerate(["a", "b c"])
         ]
     }

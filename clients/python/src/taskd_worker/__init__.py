@@ -2,7 +2,7 @@
 
 from ._app import App
 from ._async_flow import AsyncFlow, AsyncPending
-from ._context import Context, Input, Origin, RunStep, context
+from ._context import Context, Input, NominalTime, Origin, RunStep, context
 from ._errors import (
     Fail,
     Interrupted,
@@ -43,6 +43,7 @@ __all__ = [
     "Job",
     "LimitExceeded",
     "MessageTimeout",
+    "NominalTime",
     "Origin",
     "Outbox",
     "Pending",

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import date, datetime, timezone
 from typing import Any
 
 from ._encoding import json as _json
@@ -35,6 +35,17 @@ class Origin:
     """The time at which the schedule was due or was triggered, in UTC."""
     triggered: bool
     """True if the schedule was triggered manually."""
+
+
+@dataclass(frozen=True)
+class NominalTime:
+    """The local date and time that a run is for. It does not depend on when the run starts."""
+
+    date: date
+    local_time: datetime
+    """Naive, because it can be a time that a clock change has skipped."""
+    zone: str
+    """The IANA name of the time zone, such as `Europe/Berlin`."""
 
 
 @dataclass(frozen=True)
@@ -109,6 +120,14 @@ class Context:
             return None
         tick = datetime.fromtimestamp(origin["tick_ms"] / 1000, timezone.utc)
         return Origin(origin["schedule"], tick, origin.get("triggered", False))
+
+    @property
+    def nominal_time(self) -> NominalTime | None:
+        """The local date and time that the task is for, if it belongs to a schedule or to a job's run."""
+        if not (nominal := self._start.get("nominal")):
+            return None
+        local_time = datetime.fromisoformat(nominal["local_time"])
+        return NominalTime(local_time.date(), local_time, nominal["zone"])
 
     @property
     def step(self) -> RunStep | None:

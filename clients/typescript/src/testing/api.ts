@@ -30,6 +30,11 @@ export interface Testing {
    * a flow. The task can belong to another app, if it is a step of a workflow or a chain of this one.
    */
   stub<A extends unknown[], R>(task: Task<A, R>, handler: Stub<Task<A, R>>): void;
+  /**
+   * Sets `context().nominalTime` for the tasks and workflows that are submitted from now on. `localTime` has
+   * the form `2026-01-01T00:30:00`. The default zone is UTC.
+   */
+  setNominalTime(localTime: string, zone?: string): void;
   /** Leaves test mode immediately, and runs the shutdown hooks if the startup hooks have run. Waiting tasks are not run. */
   close(): Promise<void>;
 }

@@ -54,6 +54,7 @@ interface Entry {
   stubbed?: Run;
   /** Set for the tasks of a workflow. */
   step?: Start["step"];
+  nominal?: Start["nominal"];
   /** Set for a decision. */
   history?: History | undefined;
   /** The error that dependents inherit, if this task or one of its dependencies failed. */
@@ -78,6 +79,8 @@ export class TestBackend implements Backend, Testing {
   readonly #byBusinessKey = new Map<string, Entry[]>();
   /** The simulated time of workflows. It starts at the real time. */
   #nowMs = Date.now();
+  /** The nominal time of new tasks. Steps have that of their workflow. */
+  #nominal: Start["nominal"];
   /** The earliest timer is the last. */
   readonly #timers: { dueMs: number; callback(): void }[] = [];
   #startUp: Promise<void> | undefined;
@@ -104,6 +107,13 @@ export class TestBackend implements Backend, Testing {
         attempts: entry.attempts,
       };
     });
+  }
+
+  setNominalTime(localTime: string, zone = "UTC"): void {
+    // Only an existing time in this form survives the round trip.
+    if (new Date(`${localTime}Z`).toJSON() !== `${localTime}.000Z`)
+      throw new RangeError(`invalid local time "${localTime}": expected the form 2026-01-01T00:30:00`);
+    this.#nominal = { local_time: localTime, zone };
   }
 
   async run({ advance = 0 }: { advance?: Duration } = {}): Promise<void> {
@@ -322,6 +332,7 @@ export class TestBackend implements Backend, Testing {
     let entry = unique === undefined ? undefined : [...this.#waiting].find(isTwin);
     if (!entry) {
       entry = { task, after, attempts: 0, failures: 0, progress: {}, listeners: new Set() };
+      entry.nominal = this.#nominal;
       if (task.workflow) entry.run = this.#createRun(entry, ancestors);
       this.#byBusinessKey.get(businessKeyOf(task))?.push(entry);
       this.#entries.set(task.id, entry);
@@ -337,6 +348,7 @@ export class TestBackend implements Backend, Testing {
     const attach = (entry: Entry, role: Role, onFinished: (final: Final) => void): (() => void) => {
       const { delay } = entry.task;
       entry.step = { run: workflow.task.id, workflow: workflow.task.kind, ...role };
+      entry.nominal = workflow.nominal;
       this.#recordings.link(entry.task.id, workflow.task.id);
       if (delay) this.#defer(entry, milliseconds(delay, "delay"));
       entry.listeners.add(onFinished);
@@ -421,6 +433,7 @@ export class TestBackend implements Backend, Testing {
       workflow: entry.history,
       step: entry.step,
       inputs: entry.after.flatMap(({ outcome }) => outcome ?? []),
+      nominal: entry.nominal,
     };
     const report = (report: Report): void => {
       if (report.checkpoint === undefined) entry.progress = report;

@@ -6,12 +6,14 @@ import asyncio
 import inspect
 import json
 import math
+import re
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ContextDecorator
 from contextvars import copy_context
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import unquote
@@ -61,6 +63,16 @@ class Testing:
         if not (isinstance(task, Task) and callable(function)):
             raise TypeError("stub expects a task or a workflow, and a function")
         self._transport.queue.stubs[task.kind] = _Stub(task, function)
+
+    def set_nominal_time(self, local_time: str, zone: str = "UTC") -> None:
+        """Sets `context().nominal_time` for the tasks and workflows that are submitted from now on.
+
+        `local_time` has the form `2026-01-01T00:30:00`.
+        """
+        if not re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", local_time):
+            raise ValueError(f"invalid local time {local_time!r}: expected the form 2026-01-01T00:30:00")
+        parsed = datetime.fromisoformat(local_time)
+        self._transport.queue.nominal = {"local_time": parsed.isoformat(), "zone": zone}
 
     def run(self, *, advance: Duration = 0) -> None:
         """Runs all waiting and snoozed tasks, and the tasks that they submit.

@@ -58,6 +58,7 @@ class Record:
         # The error that dependents inherit, if this task or one of its dependencies failed.
         self.cause: dict[str, str] | None = None
         self.run: Run | None = None
+        self.nominal: dict[str, str] | None = None
         # Informs the workflow or the series that the task belongs to.
         self.on_finished: Callable[[], None] = lambda: None
 
@@ -93,6 +94,8 @@ class Queue:
         self.records: dict[str, Record] = {}
         self.streams = Streams(self.records)
         self.stubs: dict[str, Handler] = {}
+        self.nominal: dict[str, str] | None = None
+        """The nominal time of new tasks. Steps have that of their workflow."""
         self._series: dict[tuple[str, str], Series] = {}
         self._ready: list[tuple[int, int, str]] = []
         self._snoozed: list[Record] = []
@@ -132,6 +135,8 @@ class Queue:
                 waiting.spec["payload"] = spec["payload"]
             return {"id": waiting.id}
         record = self.records[id] = Record(id, spec, len(self.records))
+        parent = self.records.get((spec.get("step") or {}).get("run", ""))
+        record.nominal = parent.nominal if parent else self.nominal
         if spec.get("workflow"):
             record.run = Run(self, record)
             if "unique" in spec:
@@ -205,6 +210,7 @@ class Queue:
                 "submitted_ms": record.submitted_ms,
                 "failure": record.spec.get("failure"),
                 "step": record.spec.get("step"),
+                "nominal": record.nominal,
                 "workflow": record.spec.get("history"),
                 "checkpoint": record.reported.get("checkpoint"),
                 "inputs": [self.records[id].outcome() for id in record.spec.get("after", ())],
