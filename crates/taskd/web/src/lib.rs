@@ -61,7 +61,9 @@ mod tests;
 mod timeout_stream;
 mod transfers;
 
-pub use backend::{Backend, Calls, Check, CheckError, Headers, Intent, Permits, ResponseFuture, Session, Sso};
+pub use backend::{
+    Backend, Calls, Check, CheckError, Headers, Intent, Permits, ResponseFuture, Session, Sso,
+};
 pub use proxy::{Proxied, ProxyError};
 pub use server::{Limits, Server};
 pub use slots::{Slot, Slots};
