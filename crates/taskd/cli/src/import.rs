@@ -200,7 +200,7 @@ fn configured_id(file: &Path) -> Result<Option<String>, String> {
 }
 
 /// Returns the time zone in which cron runs. The caller's `TZ` does not affect cron.
-fn machine_zone() -> Option<String> {
+pub(super) fn machine_zone() -> Option<String> {
     match fs::read_link("/etc/localtime") {
         Ok(target) => {
             let linked = target.to_str().and_then(|target| target.split_once("zoneinfo/"));
@@ -242,5 +242,9 @@ impl Machine for ThisMachine {
         // The job's user may have access to a directory that the caller cannot see.
         fs::metadata(path)
             .map_or_else(|error| error.kind() != ErrorKind::PermissionDenied, |found| !found.is_dir())
+    }
+
+    fn processors(&self) -> usize {
+        std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
     }
 }

@@ -320,7 +320,7 @@ impl<'a> Converter<'a> {
     }
 
     fn finish(self) -> Result<Conversion, Error> {
-        let Self { mut result, options, users, without_mailto, has_mail, .. } = self;
+        let Self { mut result, options, machine, users, without_mailto, has_mail, .. } = self;
         if result.text.ends_with("\n\n") {
             result.text.pop();
         }
@@ -345,6 +345,14 @@ impl<'a> Converter<'a> {
                 Placement::Node(node) => format!("node {node}"),
                 Placement::EveryNode | Placement::AnyNode => "each node".to_owned(),
             };
+            // A crontab does not say how long its jobs take, so any of them may run at the same time.
+            let processors = machine.processors();
+            result.notes.push(format!(
+                "{nodes} needs node.slots = {} or more, so that no job waits for another: {} for the jobs, \
+                 and the default of {processors} for other tasks and for runs that overlap",
+                result.imported + processors,
+                result.imported
+            ));
             result.notes.push(format!(
                 "{nodes} must run as root, with these settings in the [exec] section of its configuration: \
                  allow = true, users = {:?}, supplementary_groups = true, machine_processes = true",

@@ -89,6 +89,8 @@ pub trait Machine {
     fn home(&self, user: &str) -> Option<String>;
     /// Returns `true` if the path is known not to be a directory.
     fn lacks_directory(&self, path: &str) -> bool;
+    /// Returns the number of CPUs, which is the default of `node.slots`.
+    fn processors(&self) -> usize;
 }
 
 /// The result of a conversion.

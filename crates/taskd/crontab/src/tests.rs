@@ -20,6 +20,10 @@ impl Machine for Debian {
     fn lacks_directory(&self, path: &str) -> bool {
         path == "/nonexistent"
     }
+
+    fn processors(&self) -> usize {
+        2
+    }
 }
 
 fn options() -> Options {
@@ -290,6 +294,13 @@ fn mail_goes_to_the_recipients_in_effect_at_each_job() {
     assert_eq!(routed, [schedules(&conversion).remove(1).0]);
     assert!(conversion.text.contains("email = [\"root@localhost\", \"b@example.org\"]\n"));
     assert!(conversion.notes[0].contains("without MAILTO (1)"), "{:?}", conversion.notes);
+}
+
+#[test]
+fn each_imported_job_adds_a_slot() {
+    let notes = import("@daily root a\n* * * * * root b\n@reboot root c\n61 * * * * root d\n").notes.concat();
+    assert!(notes.contains("node n1 needs node.slots = 5 or more"), "{notes}");
+    assert!(!import("# empty\n").notes.concat().contains("slots"));
 }
 
 #[test]
