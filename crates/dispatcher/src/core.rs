@@ -13,6 +13,7 @@ mod gauges;
 mod listing;
 mod operations;
 mod outboxes;
+mod outdated;
 mod output;
 mod requests;
 mod retry_hint;
@@ -20,6 +21,7 @@ mod stalled_work;
 mod starts;
 #[cfg(test)]
 mod tests;
+mod unrunnable;
 mod values;
 mod why;
 mod worker_views;

@@ -35,7 +35,8 @@ mod run;
 mod selectors;
 
 pub use check::{
-    NODES_MAX, Problem, add_implied_dependencies, check, repetition_warnings, required_feature, warnings,
+    NODES_MAX, Problem, add_implied_dependencies, check, is_plain_argument, repetition_warnings,
+    required_feature, runs_commands, warnings,
 };
 pub use placeholder::{Placeholder, Source, is_param_name, is_step_name};
 pub use run::tasks::CLEANUP_PRIORITY;

@@ -18,7 +18,7 @@ use proto::schedule::{SCHEDULES_MAX, ScheduleName};
 use schedules::{is_same, schedule_bytes};
 use task_engine::Now;
 
-use super::Core;
+use super::{Core, unrunnable};
 
 /// Maximum number of schedules that one turn adds or changes.
 const CHANGED_MAX: usize = 200;
@@ -105,6 +105,7 @@ impl Core {
         }
         let notes = self.engine.start_conditions().rename_notes(self.db(), self.engine.jobs(), workload);
         examined.notes.extend(notes);
+        examined.notes.extend(unrunnable::warnings(self.engine.fleet(), workload));
         examined.rejections.extend(self.too_many(workload));
         for kind in workload.quotas.keys() {
             if let Some(kinds) = self.engine.fleet().kinds_without(kind) {

@@ -40,8 +40,7 @@ pub(super) fn check(output: Output, args: &CheckArgs) -> Result<Exit, Failure> {
         (None, parse_file(path, &text)?)
     };
     let mut verdict = vips::check(&config.services, timing(args.session_timeout, args.tick));
-    verdict.warnings.extend(config.job_warnings());
-    verdict.warnings.extend(config.command_warnings());
+    verdict.warnings.extend(workload_warnings(&config));
     for message in verdict.warnings.iter_mut().chain(&mut verdict.errors) {
         if let Some(place) = files.as_ref().and_then(|files| files.place_of(message)) {
             *message = format!("{place}: {message}");
@@ -93,12 +92,13 @@ async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, F
     let (text, new) = read(file)?;
     let now = client.config(None).await?;
     let preview = client.config_change(ConfigChange { text, dry_run: true, ..ConfigChange::default() }).await;
-    let Applied { revision, changes, warnings, pending } = if has_workload(&now, &new) {
+    let Applied { revision, changes, mut warnings, pending } = if has_workload(&now, &new) {
         // The actual schedules and quotas may differ from the revision's text, and only the leader has them.
         preview?
     } else {
         preview.unwrap_or_else(|error| compare_texts(&now, &new, &error))
     };
+    warnings.extend(workload_warnings(&new));
     output.either(
         || {
             let mut document =
@@ -180,7 +180,8 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
     } else {
         client.config_apply(&text, expected).await
     };
-    let applied = applied.map_err(|error| Failure::from(error).look("taskd config history"))?;
+    let mut applied = applied.map_err(|error| Failure::from(error).look("taskd config history"))?;
+    applied.warnings.extend(workload_warnings(&new));
     output.either(
         || json(&applied),
         || match (applied.changes.as_slice(), Some(applied.revision) == expected) {
@@ -197,7 +198,6 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
         },
     )?;
     warn(output, &applied.warnings);
-    warn(output, &new.job_warnings());
     print_pending(output, applied.pending.as_deref());
     let concerns =
         |section| applied.changes.iter().any(|change| ConfigSection::of_change(change) == Some(section));
@@ -221,6 +221,11 @@ fn print_pending(output: Output, pending: Option<&str>) {
     if let (false, Some(pending)) = (output.is_json(), pending) {
         pending.lines().for_each(|line| output::eprint_line(&format!("taskd: {}", clean(line))));
     }
+}
+
+/// Returns the warnings about jobs and schedules that follow from the file alone.
+fn workload_warnings(config: &ClusterConfig) -> Vec<String> {
+    [config.job_warnings(), config.command_warnings()].concat()
 }
 
 /// Prints warnings about settings that are valid but probably unintended.

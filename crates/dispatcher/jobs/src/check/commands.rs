@@ -34,6 +34,29 @@ pub(super) fn check(command: &[Argument<'_>]) -> Checked {
     check_nested(command, 0, &Cell::new(VISITS_PER_ARGUMENT * command.len()))
 }
 
+/// Returns true if no known shell, interpreter or launcher in `argv` treats the argument at `position` as
+/// code or as a program.
+pub fn is_plain_argument(argv: &[String], position: usize) -> bool {
+    // The check does not examine values that are attached to an option, which placeholders cannot be.
+    let takes_code =
+        |text: &String| Program::find(text).is_some_and(|it| !matches!(it.role, Role::Launcher(_)));
+    if argv.get(position).is_some_and(|text| text.starts_with('-')) && argv.iter().any(takes_code) {
+        return false;
+    }
+    let arguments = argv.iter().enumerate().map(|(index, text)| Argument {
+        index,
+        text,
+        is_data: index == position,
+        may_be_option: false,
+    });
+    check(&arguments.collect::<Vec<_>>()).is_ok()
+}
+
+/// Returns true if the program at `path` is known to run a command from its arguments, as `sudo` and `sh` do.
+pub fn runs_commands(path: &str) -> bool {
+    Program::find(path).is_some_and(|it| matches!(it.role, Role::Launcher(_) | Role::Shell | Role::Evaluator))
+}
+
 fn check_nested(command: &[Argument<'_>], depth: usize, visits: &Cell<usize>) -> Checked {
     let Some((first, arguments)) = command.split_first() else { return Ok(()) };
     if first.is_data {

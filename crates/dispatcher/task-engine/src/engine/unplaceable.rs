@@ -1,10 +1,9 @@
 //! Tasks that no node of the cluster would run, because of the user or the capabilities that their commands request. They fail soon
 //! after their submission.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use placement::{Need, Now, Runner, requires_capabilities};
+use placement::{Need, Now, requires_capabilities};
 use proto::api::ApiError;
 use proto::level::{self, Feature};
 use proto::operate::NodeState;
@@ -14,6 +13,7 @@ use proto::{NodeId, TaskId};
 use task_store::Task;
 
 use super::Engine;
+use crate::unsuitable::why_unsupported;
 
 /// Time for which a task waits although no node can run it, because a suitable node may just be joining the cluster.
 const JOINING: Duration = Duration::from_secs(2);
@@ -138,18 +138,4 @@ impl Engine {
             }
         })
     }
-}
-
-/// Lists the reasons why the nodes lack a capability, each with the names of the nodes to which it applies.
-pub(crate) fn why_unsupported<'a>(
-    capability: &str,
-    nodes: impl Iterator<Item = (&'a NodeId, &'a Runner)>,
-) -> String {
-    let mut reasons: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
-    for (node, runner) in nodes {
-        reasons.entry(runner.lacks(capability).unwrap_or_default()).or_default().push(node);
-    }
-    let reasons =
-        reasons.iter().map(|(why, nodes)| format!("{}: {why}", level::names(nodes.iter().copied())));
-    format!("no node supports {capability} ({})", reasons.collect::<Vec<_>>().join("; "))
 }

@@ -10,9 +10,9 @@ use proto::task::TaskSpec;
 use task_store::Task;
 
 use super::Engine;
-use super::unplaceable::why_unsupported;
 use crate::describe::{Explanation, attribution, bounded};
 use crate::start_conditions::quotas::why_quota;
+use crate::unsuitable::why_unsuitable;
 use crate::values::starts::need_of;
 
 /// Upper bound on the number of tasks ahead in the queue that an explanation counts.
@@ -48,21 +48,8 @@ impl Engine {
                 Hint::ClusterStatus,
             );
         }
-        if !seen.iter().any(|(_, runner)| runner.capacity.kinds.contains(&need.kind)) {
-            return Explanation::new(
-                format!("no node runs tasks of kind {:?}", need.kind),
-                Hint::StartNodeForKind(need.kind.clone()),
-            );
-        }
-        let able = |capability: &String| seen.iter().any(|(_, runner)| runner.lacks(capability).is_none());
-        if let Some(capability) = need.capabilities.iter().find(|capability| !able(capability)) {
-            return Explanation::new(
-                why_unsupported(capability, seen.iter().map(|(node, runner)| (*node, *runner))),
-                Hint::StartNodeWithCapability(capability.clone()),
-            );
-        }
-        if !seen.iter().any(|(_, runner)| runner.suits(&need)) {
-            return why_unsuited(&need, seen.iter().map(|(_, runner)| *runner));
+        if let Some(reason) = why_unsuitable(&self.fleet, &need) {
+            return reason;
         }
         let suiting: Vec<_> = seen.iter().filter(|(_, runner)| runner.suits(&need)).collect();
         let drained: Vec<_> =
@@ -172,8 +159,18 @@ impl Engine {
         if let Some(reason) = self.why_held(now, need, task) {
             return reason;
         }
-        if eligible().any(|runner| runner.free_for(need) >= need.slots) {
+        let free = || self.fleet.available(need, now.at).filter(|(_, it)| it.free_for(need) >= need.slots);
+        if free().any(|(worker, _)| !self.fleet.is_reserved_for_suspect(worker, need, now.at)) {
             return Explanation::without_hint("the task is about to be assigned");
+        }
+        if free().next().is_some() {
+            let reason = if need.avoids_suspects {
+                "the task was lost with a worker that it may have crashed, and each worker runs one such \
+                 task at a time"
+            } else {
+                "the workers with free slots have just started a task that may crash them"
+            };
+            return Explanation::new(reason, Hint::AddWorkers);
         }
         let slots: u64 = eligible().map(|runner| u64::from(runner.slots_for(need))).sum();
         let noun =
@@ -188,7 +185,7 @@ impl Engine {
     }
 
     /// Explains why a queued task cannot start even with a free slot. `None` if it can.
-    fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Explanation> {
+    pub fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Explanation> {
         why_quota(&self.fleet, need)
             .or_else(|| self.log_space.why_no_space(&self.db, task))
             .or_else(|| self.start_conditions.why_held(now, &self.db, &self.jobs, &self.attempts, task))
@@ -241,39 +238,6 @@ fn why_unhealthy(node: &NodeId, fault: &NodeFault, count: usize) -> Explanation 
         format!("waiting for a healthy node: {node} {}{others}", fault.words),
         Hint::FixNode { node: node.clone(), advice: fault.remedy.clone() },
     )
-}
-
-/// Explains that there are nodes for this kind of task, but none with the labels, slots or user that the task requires.
-fn why_unsuited<'a>(need: &Need, runners: impl Iterator<Item = &'a Runner>) -> Explanation {
-    let mut terms: Vec<_> = need.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    terms.extend(need.terms.iter().map(ToString::to_string));
-    let of_kind: Vec<_> = runners.filter(|runner| runner.capacity.kinds.contains(&need.kind)).collect();
-    let user = need.user.as_deref();
-    if let Some(user) = user.filter(|user| !of_kind.iter().any(|runner| runner.allows_user(Some(user)))) {
-        return Explanation::new(
-            format!("no available node can run commands as user {user:?}"),
-            Hint::StartNodeForUser(user.to_owned()),
-        );
-    }
-    let most = of_kind.iter().map(|runner| runner.capacity.slots).max().unwrap_or(0);
-    if most < need.slots {
-        return Explanation::new(
-            format!(
-                "the task needs {} slots on one node, but no node that runs tasks of kind {:?} has \
-                 more than {most}",
-                need.slots, need.kind
-            ),
-            Hint::StartLargerNode,
-        );
-    }
-    let slots = if need.slots > 1 { format!(" and has {} slots", need.slots) } else { String::new() };
-    let terms = terms.join(", ");
-    let reason = format!("no node that runs tasks of kind {:?} matches {terms}{slots}", need.kind);
-    let hint = match need.labels.iter().find(|(key, _)| key.as_str() == proto::placement::NODE_LABEL) {
-        Some((_, node)) => Hint::StartNamedNode(node.clone()),
-        None => Hint::StartMatchingNode(terms),
-    };
-    Explanation::new(reason, hint)
 }
 
 /// Returns the names of the nodes as a list for messages.

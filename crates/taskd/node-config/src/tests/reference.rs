@@ -41,8 +41,8 @@ in it and in its subdirectories, follow symbolic links, and skip hidden entries 
 jobs, but each entry must be in one file. The cluster stores the files as one text, in the order of their paths. A directory without
 `.toml` files is an error.
 
-`taskd config check` warns about text such as `{volumne}` that looks like a placeholder but is not replaced, and about commands that
-[start containers](../concepts/guarantees.md#limitations-of-fencing).";
+`taskd config check` warns about text such as `{volumne}` that looks like a placeholder but is not replaced, and about
+[other likely mistakes](schedules.md#warnings).";
 
 /// A block of `etc/taskd.toml`.
 #[derive(Default)]
