@@ -211,7 +211,7 @@ impl fmt::Display for Hint {
             Self::RaiseLogBudget => f.write_str("raise tasks.log_bytes_budget"),
             Self::WaitForRate => f.write_str("wait; a different rate or rate key applies only to new tasks"),
             Self::AddNodes => {
-                f.write_str("add nodes or slots; a higher --priority applies only to new tasks")
+                f.write_str("add nodes or raise node.slots; a higher --priority applies only to new tasks")
             }
             Self::AddWorkers => f.write_str("add workers; a higher --priority applies only to new tasks"),
 

@@ -23,6 +23,8 @@ mod boots;
 mod commands;
 mod configure;
 mod range;
+mod repetitions;
+mod slots;
 mod stall_report;
 mod stalls;
 #[cfg(test)]
@@ -44,6 +46,7 @@ use self::ticks::TickError;
 pub use self::commands::{check_schedule_task, schedule_bytes};
 pub use self::configure::is_same;
 pub use self::range::TickRange;
+pub use self::repetitions::{can_repeat, has_changed};
 pub use self::stalls::{GRACE, SCAN_PAUSE, StallCause};
 
 /// The in-memory state of schedules besides their records: parsed cron expressions, timers and problems.

@@ -55,7 +55,9 @@ pub(super) use self::maintenance::{MaintenanceArgs, MaintenanceCommand, NodeWait
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
 };
-pub(super) use self::schedule::{AddArgs, BackfillArgs, ScheduleArgs, ScheduleCommand};
+pub(super) use self::schedule::{
+    AddArgs, BackfillArgs, ScheduleArgs, ScheduleCommand, ScheduleLogsArgs, UpcomingArgs,
+};
 pub(super) use self::task::{
     AckArgs, CancelArgs, LogsArgs, RetryArgs, SendArgs, SignalArgs, SubmitArgs, TaskArgs, TaskCommand,
     TaskId, ValueArgs, WaitArgs, WakeArgs,

@@ -40,6 +40,7 @@ mod node;
 mod node_file;
 mod notify;
 mod outage;
+mod outdated;
 mod output;
 mod own_unit;
 mod prefix;
@@ -135,10 +136,14 @@ pub fn main() -> Exit {
             ScheduleCommand::Add(args) => schedule::add(client, output, args).await,
             ScheduleCommand::List => schedule::list(client, output).await,
             ScheduleCommand::Show(args) => schedule::show(client, output, &args.name).await,
+            ScheduleCommand::Upcoming(args) => schedule::upcoming(client, output, args).await,
+            ScheduleCommand::Logs(args) => schedule::logs(client, output, args).await,
             ScheduleCommand::Pause(args) => schedule::order(client, output, args.pause()).await,
             ScheduleCommand::Resume(args) => schedule::order(client, output, args.resume()).await,
             ScheduleCommand::Remove(args) => schedule::order(client, output, args.remove()).await,
-            ScheduleCommand::Trigger(args) => schedule::trigger(client, output, &args.name).await,
+            ScheduleCommand::Trigger(args) => {
+                schedule::trigger(client, output, &args.name, args.again.as_deref()).await
+            }
             ScheduleCommand::Backfill(args) => backfill::main(client, output, args).await,
         }),
         Command::Cluster(args) => on_client(&args.common, async |client, output| match &args.command {

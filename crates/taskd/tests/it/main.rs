@@ -47,6 +47,7 @@ mod output;
 mod pid_1;
 mod planted;
 mod planted_tasks;
+mod preflight;
 mod private_keeper;
 mod purge;
 mod quota;
