@@ -45,6 +45,8 @@ pub struct Open {
     pub slots: u32,
     /// True if the task is the decision of a workflow.
     pub is_decision: bool,
+    /// True if the attempt runs on a single-process worker, and its task may have crashed one.
+    pub is_suspect: bool,
     /// Number of consecutive heartbeats in which the runner did not list the attempt.
     pub missing: u8,
     /// Time at which the leader terminates the attempt, a few seconds after its run timeout. `None` if the task has no run
@@ -73,6 +75,8 @@ pub enum Budget {
     Snoozed,
     /// The attempt was terminated because its node stopped, was drained or was upgraded, or it was revoked and may have run.
     Moved,
+    /// The attempt was lost with a worker that another task may have crashed.
+    Bystander,
     /// The attempt was lost to a fault of its node.
     NodeFailed {
         /// True if the attempt's process had been started, so that it may have had effects.
@@ -95,7 +99,7 @@ impl Budget {
     /// Returns the outcome to store in the task's record. `counted` is true if the attempt has consumed a retry.
     pub fn recorded_end(self, end: AttemptEnd, counted: bool) -> AttemptEnd {
         match (self, end) {
-            (Self::Moved | Self::NodeFailed { .. }, AttemptEnd::Lost { reason }) => {
+            (Self::Moved | Self::Bystander | Self::NodeFailed { .. }, AttemptEnd::Lost { reason }) => {
                 let free = if counted { "" } else { "; does not count toward the attempt limit" };
                 let reason = reason + free;
                 if self == (Self::NodeFailed { began: false }) {

@@ -94,6 +94,8 @@ pub struct Worker {
     pub runs_workflows: bool,
     /// True if the latest request has declared that the worker transfers large values.
     pub has_references: bool,
+    /// True if the latest request has declared that all attempts run in the worker's own process.
+    pub is_single_process: bool,
     /// The time until which the worker gets no task with large values, because it has declined one.
     pub references_paused_until: Instant,
     /// The attempts that only transfer values, according to the latest request.
@@ -203,6 +205,7 @@ impl Sessions {
             relay: None,
             runs_workflows: false,
             has_references: false,
+            is_single_process: false,
             references_paused_until: Instant::default(),
             transferring: BTreeSet::new(),
             schedules: Vec::new(),

@@ -7,6 +7,7 @@ pub(crate) mod quarantine;
 pub(crate) mod revocation;
 pub(crate) mod runner;
 mod selection;
+mod suspects;
 mod versions;
 pub(crate) mod workers;
 
@@ -70,6 +71,8 @@ pub struct Fleet {
     kinds: BTreeMap<String, Kind>,
     /// Running attempts per node of tasks that are to be spread over the nodes, by their spread key (`--spread`).
     spread: BTreeMap<String, BTreeMap<NodeId, u32>>,
+    /// The single-process workers that run suspects.
+    suspects: BTreeMap<NodeId, suspects::Running>,
     /// Nodes that may have attempts waiting to be sent.
     outbox_due: BTreeSet<NodeId>,
     /// Nodes with pending queries.
@@ -542,6 +545,7 @@ mod tests {
             versions: Default::default(),
             accepts_older: false,
             is_decision: false,
+            avoids_suspects: false,
             has_references: false,
         };
         let mut placed = Vec::new();

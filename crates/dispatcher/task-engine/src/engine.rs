@@ -71,6 +71,7 @@ use crate::job_catalog::JobCatalog;
 use crate::log_space::LogSpace;
 use crate::settings::Settings;
 use crate::start_conditions::StartConditions;
+use crate::suspects::Suspects;
 use crate::values::Values;
 use crate::workers::Workers;
 
@@ -82,6 +83,7 @@ pub struct Engine {
     queue: Queue,
     fleet: Fleet,
     workers: Box<Workers>,
+    suspects: Box<Suspects>,
     attempts: Attempts,
     fences: Box<Fences>,
     waiting: Waiting,
@@ -129,6 +131,7 @@ impl Engine {
             queue: Queue::default(),
             fleet: Fleet::new(epoch, fresh, now.at + fresh / FRESH_HEARTBEATS),
             workers,
+            suspects: Box::default(),
             attempts: Attempts::default(),
             fences,
             waiting: Waiting::default(),

@@ -14,6 +14,7 @@ mod keys;
 mod meta;
 mod output;
 mod page;
+mod polling;
 mod queries;
 mod references;
 #[cfg(test)]
@@ -48,6 +49,7 @@ pub use self::meta::{Meta, Revocation};
 pub use self::output::output_sizes;
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};
+pub use self::polling::Polling;
 pub use self::references::{
     DECISION_ENTRY, INHERITED_ENTRY, PAYLOAD_ENTRIES, REGISTERED_ENTRIES, quota_bytes, references_in,
 };
@@ -57,7 +59,7 @@ pub use self::run::{Restarted, RunRecord};
 pub use self::run_nodes::NodeRecord;
 pub use self::schedule::{BackfillRecord, Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindPause, KindQuota, Pause};
-pub use self::task::{Spared, Task, Transition};
+pub use self::task::{Spared, Suspicion, Task, Transition};
 
 /// Key of the [`Meta`] record in the log. No task has this ID.
 pub(crate) const META_KEY: u128 = 0;

@@ -52,6 +52,7 @@ impl Fleet {
         let Some(runner) = self.list.get(node) else { return false };
         runner.room_for(need) >= need.slots
             && self.may_run(runner, need)
+            && self.keeps_suspects_apart(node, need)
             && (runner.uses_decision_slot(need) || !self.reserved.contains_key(node))
             && self.kinds.get(&need.kind).is_none_or(|kind| kind.has_room_on(node))
     }
@@ -61,6 +62,7 @@ impl Fleet {
         need.slots > 1
             && self.list.get(node).is_some_and(|runner| runner.room() > 0 && self.may_run(runner, need))
             && !self.reserved.contains_key(node)
+            && self.keeps_suspects_apart(node, need)
     }
 
     /// Returns true if the node has room for such a task, or could be reserved for it until enough slots are free.

@@ -40,6 +40,8 @@ pub struct Need {
     pub accepts_older: bool,
     /// Whether the task is the decision of a workflow, for which a worker may have separate slots.
     pub is_decision: bool,
+    /// Whether the task may have crashed a worker, and must not share a process with another such task.
+    pub avoids_suspects: bool,
     /// Whether the start contains references to large values, so that the worker has to transfer them. It
     /// must remain the last field, so that needs which differ only in it are adjacent.
     pub has_references: bool,
@@ -59,6 +61,7 @@ impl Need {
             versions: BTreeMap::new(),
             accepts_older: false,
             is_decision: false,
+            avoids_suspects: false,
             has_references: false,
         }
     }
@@ -96,6 +99,7 @@ impl Need {
             versions,
             accepts_older,
             is_decision: proto::workflow::is_decision(spec),
+            avoids_suspects: false,
             has_references: proto::value::of_payload(spec, &spec.payload).is_some(),
         }
     }

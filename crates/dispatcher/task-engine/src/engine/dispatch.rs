@@ -200,6 +200,8 @@ impl Engine {
         let grant = runner.grant;
         let boot = runner.capacity.boot.filter(|_| self.has_feature(Feature::SetupGuarantees));
         let token = self.settings.token;
+        let shares_process = self.workers.get(&node).is_some_and(|worker| worker.is_single_process)
+            && self.has_feature(Feature::Suspects);
         let attempt = self.db.change(id, |task| {
             let attempt = Attempt {
                 number: task.attempt_count + 1,
@@ -220,15 +222,20 @@ impl Engine {
                 // The time is kept until the first start, because it counts toward the queue timeout if this start fails.
                 task.not_before_ms = None;
             }
-            task.push_attempt(attempt.clone());
+            let dropped = task.push_attempt(attempt.clone()).filter(|_| task.polling().is_some());
+            task.shares_process = shares_process;
             if let Some(of) = task.spec.rules.as_mut().and_then(|rules| rules.step.as_mut())
                 && (of.has_cleanup || of.undoes.is_some() || of.reboot_timeout_ms.is_some())
             {
                 of.boot = boot.map(|boot| boot.id);
             }
-            (attempt, task.step_of().is_some())
+            (attempt, task.step_of().is_some(), dropped)
         });
-        let Some((attempt, is_step)) = attempt else { return };
+        let Some((attempt, is_step, dropped)) = attempt else { return };
+        if let Some(check) = dropped {
+            // The output of thousands of checks would displace that of other tasks on the node.
+            self.fleet.purge_output(&check.node, attempt_id(id, check.number));
+        }
         if is_step || self.db.is_input(id) {
             // The next assignment has to see the space that is expected for this result.
             self.db.charge(id);
@@ -263,6 +270,12 @@ impl Engine {
         if let Some(task) = task {
             self.fleet.began(&task.spec.kind, task.spread(), &node);
         }
+        let suspicion = task.filter(|task| task.shares_process).and_then(|task| task.suspicion.as_deref());
+        if let Some(suspicion) = suspicion {
+            let holds_worker = suspicion.is_prime && suspicion.separate_until_ms.is_some();
+            self.fleet.suspect_began(&node, holds_worker, now.at);
+        }
+        let is_suspect = suspicion.is_some();
         let keys = self.start_conditions.acquire(&self.db, &self.jobs, id);
         let open = Open {
             node,
@@ -273,6 +286,7 @@ impl Engine {
             sent,
             slots,
             is_decision,
+            is_suspect,
             evicted: false,
             missing: 0,
             overdue_at: None,

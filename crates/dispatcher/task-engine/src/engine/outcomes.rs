@@ -106,6 +106,10 @@ impl Engine {
         let jitter = self.rng.random::<f64>();
         let next = self.db.change(attempt.task, |task| {
             let before = (task.failed, task.lost);
+            let (end, budget, retry_after_ms) = match task.repeat_check(&end, now.wall_ms) {
+                Some(pause_ms) => (EndCause::Snoozed.to_end(None), Budget::Snoozed, Some(pause_ms)),
+                None => (end, budget, retry_after_ms),
+            };
             let known = |attempt: &Attempt| attempt.end.as_ref().is_some_and(AttemptEnd::is_success);
             let next = if task.attempts.iter().any(known) {
                 // The success of an earlier attempt was acknowledged while this one ran.
@@ -122,6 +126,10 @@ impl Engine {
             let end = budget.recorded_end(end, (task.failed, task.lost) != before);
             if budget == Budget::Free {
                 drop_never_started(task, attempt.number);
+            }
+            if matches!(next, Next::Final(_)) || !matches!(end, AttemptEnd::Lost { .. }) {
+                // The process has survived a whole attempt, or no further attempt follows.
+                task.suspicion = None;
             }
             task.end_attempt(attempt.number, end, now.wall_ms);
             let has_begun = !matches!(budget, Budget::Free | Budget::NodeFailed { began: false });
@@ -213,6 +221,9 @@ impl Engine {
                 self.dispatch_due |= self.queue.release(&kind_key(&task.spec.kind));
             }
         }
+        if open.is_suspect {
+            self.fleet.suspect_ended(&open.node, now.at);
+        }
         self.hook_closed(now, attempt, &open.node);
         let freed = Occupancy { slots: open.slots, decisions: open.is_decision.into() };
         self.fleet.free_slots(attempt, &open.node, open.incarnation, freed, now.at);
@@ -229,6 +240,9 @@ impl Engine {
     pub(super) fn abandon(&mut self, now: Now, attempt: AttemptId, reason: String) {
         if self.attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent) {
             self.never_started(now, attempt, &reason);
+        } else if let Some(verdict) = self.suspects.judge(now, attempt, &self.db, &self.attempts) {
+            self.db.change(attempt.task, |task| task.suspicion = Some(Box::new(verdict.suspicion)));
+            self.finish_attempt(now, attempt, AttemptEnd::Lost { reason }, verdict.budget);
         } else {
             self.finish_attempt(now, attempt, AttemptEnd::Lost { reason }, Budget::Counts);
         }
@@ -278,7 +292,7 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
     match (task.state(), end) {
         _ if end.is_success() => Next::Final(TaskState::Succeeded),
         (TaskState::Cancelling, _) => Next::Final(TaskState::Cancelled),
-        _ if budget == Budget::Free => Next::Queue,
+        _ if matches!(budget, Budget::Free | Budget::Bystander) => Next::Queue,
         _ if budget == Budget::Snoozed => {
             task.spared = Spared::default();
             Next::Pause(0)
@@ -304,6 +318,11 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
                 return retry::after_failure(spec.retries, task.lost, 0, false, jitter);
             }
             retry::after_loss(spec.retries, task.failed, task.lost, spec.on_lost)
+        }
+        // Every check but the last one has been snoozed.
+        _ if proto::task::poll::is_not_yet(spec, end) => {
+            task.failed += 1;
+            Next::Final(TaskState::TimedOut)
         }
         _ if end.exit_code().is_some_and(|code| spec.rules().permanent_exit_codes.contains(&code)) => {
             task.failed += 1;

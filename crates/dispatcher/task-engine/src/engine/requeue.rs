@@ -185,6 +185,7 @@ impl Engine {
             task.wait_for(waits_for, later.is_some());
             task.run.iter_mut().for_each(|run| run.started_ms = None);
             task.acknowledged = None;
+            task.suspicion = None;
             task.set_output_line(0, None);
             if task.has_lost_result() {
                 // The first recorded success decides a task, so it must not remain.

@@ -61,6 +61,7 @@ impl Engine {
             }
             self.hook_slots.enqueue(task);
             self.start_conditions.queued(task);
+            self.suspects.queued(task);
             self.dispatch_due = true;
             self.set_queue_deadline(now, id);
             self.check_placement(now, id);

@@ -16,10 +16,11 @@ mod window;
 
 use std::collections::BTreeSet;
 
-use attempts::{OpenSync, Sent, WorkerId};
+use attempts::{Budget, OpenSync, Sent, WorkerId};
 use placement::{Now, Occupancy, Seat};
 use proto::api::ApiError;
 use proto::level::Feature;
+use proto::task::AttemptEnd;
 use proto::worker::SyncRequest;
 use proto::{AttemptId, NodeId};
 use task_store::Schedule;
@@ -100,6 +101,7 @@ impl Engine {
             is_leaving,
             until,
         } = accepted;
+        self.suspects.responded(&id.name);
         let withdrawals = self.fences.renew_lease(now, id);
         self.write_withdrawals(now, &id.name, withdrawals);
         self.fleet.offer_worker(&id.name, now.at, capacity);
@@ -156,7 +158,8 @@ impl Engine {
                 Presence::Missing => has_starts = true,
                 Presence::Dropped => {
                     let reason = format!("worker {} left without reporting the attempt", id.name);
-                    self.abandon(now, attempt, reason);
+                    // The worker is running, so it has not crashed.
+                    self.finish_attempt(now, attempt, AttemptEnd::Lost { reason }, Budget::Counts);
                 }
                 Presence::NeverStarted => self.never_started(now, attempt, "the worker is shutting down"),
             }
@@ -183,8 +186,17 @@ impl Engine {
         Some(closed)
     }
 
-    /// Marks silent workers as absent, and removes those whose leases have expired.
+    /// Marks silent workers as absent, and removes those whose leases have expired. Ends the separation of
+    /// the suspects of lost workers when it is due.
     pub(super) fn expire_sessions(&mut self, now: Now) {
+        for id in self.suspects.expire(now, &self.db, &self.attempts) {
+            let place = self.db.get(id).map(|task| self.place(task));
+            self.db.change(id, |task| task.suspicion.iter_mut().for_each(|it| it.separate_until_ms = None));
+            // The task's requirements have changed.
+            if place.and_then(|place| self.queue.remove(place)).is_some() {
+                self.enqueue(now, id);
+            }
+        }
         // Silence during this leader's own outage is no evidence of a failure.
         let knows_workers = self.workers.are_all_known(self.fences.serving_for(now));
         self.fleet.set_knows_workers(knows_workers);

@@ -37,6 +37,7 @@ fn attempts(change: impl FnOnce(&mut Open)) -> Attempts {
         sent: Sent::Accepted,
         slots: 1,
         is_decision: false,
+        is_suspect: false,
         missing: 0,
         overdue_at: None,
         overdue: false,

@@ -92,6 +92,7 @@ impl Workers {
         worker.relay = request.relay;
         worker.runs_workflows = request.workflows;
         worker.has_references = request.references;
+        worker.is_single_process = request.single_process;
         worker.schedules = request.schedules;
         worker.is_leaving |= request.leaving;
         Some(Accepted {

@@ -3,6 +3,7 @@
 mod ends;
 mod full_log;
 mod results;
+mod suspects;
 
 use attempts::attempt_id;
 use proto::api::{ApiErrorKind, Submitted};

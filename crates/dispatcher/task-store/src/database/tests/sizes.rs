@@ -37,6 +37,12 @@ fn stuffed(n: u64) -> Task {
     spec.labels = (0..32).map(|n| (format!("{n:064}"), "v".repeat(256))).collect();
     let mut task = Task {
         isolated: true,
+        shares_process: true,
+        suspicion: Some(Box::new(record::Suspicion {
+            losses: u8::MAX,
+            is_prime: true,
+            separate_until_ms: Some(u64::MAX),
+        })),
         id: TaskId::from_u128(u128::from(n) << 64),
         revision: u64::MAX / 2,
         order: 0,
@@ -51,6 +57,7 @@ fn stuffed(n: u64) -> Task {
         failed: 0,
         lost: 0,
         spared: Spared { faults: u32::MAX, stops: u32::MAX },
+        polling: Some(Box::new(crate::Polling { since_ms: u64::MAX, exit_code: 255 })),
         attempts: vec![],
         waits_for: spec.rules().after.clone(),
         note: Some("n".repeat(512).into()),

@@ -1,0 +1,165 @@
+//! Crashes of single-process workers.
+
+use proto::TaskId;
+use proto::level::Feature;
+use proto::task::{LostPolicy, TaskSpec, TaskState};
+use proto::worker::WorkerOutcome;
+
+use super::Leader;
+use crate::Unmet;
+use crate::testing::workers::{FENCE_MS, Worker, task};
+use crate::testing::{LeaderCore, levels};
+
+const MINUTE_MS: u64 = 60_000;
+
+fn leader() -> Leader {
+    Leader::with(|it| it.levels = levels(Feature::Suspects.level()))
+}
+
+/// Returns a worker with a new session.
+fn worker(leader: &Leader) -> Worker {
+    let mut worker = Worker::new(&format!("w{}", leader.ms), 8);
+    worker.request.single_process = true;
+    worker
+}
+
+fn submit<const N: usize>(leader: &mut Leader) -> [TaskId; N] {
+    std::array::from_fn(|_| leader.submit(task(&[])))
+}
+
+/// Performs an exchange, and returns the tasks that it starts in the order of their submission.
+fn starts(leader: &mut Leader, worker: &mut Worker) -> Vec<TaskId> {
+    let mut tasks: Vec<_> = leader.starts(worker).iter().map(|attempt| attempt.task).collect();
+    tasks.sort_by_key(|id| std::cmp::Reverse(*id));
+    tasks
+}
+
+/// Lets a new worker take tasks and crash. Returns those tasks.
+fn crash(leader: &mut Leader) -> Vec<TaskId> {
+    let mut worker = worker(leader);
+    let tasks = starts(leader, &mut worker);
+    leader.pass(FENCE_MS + 100);
+    tasks
+}
+
+fn lost(leader: &Leader, id: TaskId) -> u32 {
+    leader.core.db().get(id).unwrap().lost
+}
+
+fn finish(worker: &mut Worker, id: TaskId) {
+    let attempt = *worker.request.holding.iter().find(|attempt| attempt.task == id).unwrap();
+    worker.succeed(attempt, "1");
+}
+
+#[test]
+fn only_the_crashing_task_uses_up_retries_although_new_tasks_keep_arriving() {
+    let mut leader = leader();
+    let [poison] = submit(&mut leader);
+    let mut healthy = Vec::new();
+    let mut crashes = 0;
+    while leader.state(poison) != TaskState::Dead {
+        healthy.extend(submit::<3>(&mut leader));
+        assert!(crash(&mut leader).contains(&poison));
+        crashes += 1;
+    }
+    assert_eq!(crashes, 6, "one makes it a suspect, one the prime suspect, and four use up its retries");
+    assert!(healthy.iter().all(|id| lost(&leader, *id) == 0 && leader.state(*id) == TaskState::Queued));
+
+    leader.core.engine.retry_task(leader.now(), poison, Unmet::Reject).unwrap();
+    assert_eq!(leader.core.db().get(poison).unwrap().suspicion, None);
+}
+
+#[test]
+fn suspects_run_one_at_a_time_on_each_worker_under_every_leader() {
+    let mut leader = leader();
+    let suspects = submit::<4>(&mut leader);
+    let mut crashing = worker(&leader);
+    leader.sync(&mut crashing);
+    // The worker of an embedded node crashes together with the leader.
+    leader.fail_over();
+    leader.pass(2 * FENCE_MS);
+    leader.fail_over();
+    let [first, second] = submit(&mut leader);
+    let mut one = worker(&leader);
+    assert_eq!(starts(&mut leader, &mut one), [suspects[0], first, second]);
+    leader.fail_over();
+    assert_eq!(starts(&mut leader, &mut one), []);
+    let waiting = leader.core.db().get(suspects[1]).unwrap();
+    let reason = leader.core.engine.why_unassigned(leader.now(), &waiting.spec, Some(waiting)).reason;
+    assert!(reason.contains("one such task at a time"), "{reason}");
+    finish(&mut one, suspects[0]);
+    assert_eq!(starts(&mut leader, &mut one), [suspects[1]]);
+    assert_eq!(leader.core.db().get(suspects[0]).unwrap().suspicion, None);
+
+    // A worker with handler processes isolates them itself.
+    let response = leader.sync(&mut Worker::new("pool", 8));
+    assert_eq!(response.starts.iter().map(|start| start.isolate).collect::<Vec<_>>(), [Some(true); 2]);
+    assert_eq!(suspects.map(|id| lost(&leader, id)), [0; 4]);
+}
+
+#[test]
+fn a_suspect_keeps_its_retries_when_new_tasks_crash_its_worker() {
+    let mut leader = leader();
+    let [healthy, _] = submit(&mut leader);
+    crash(&mut leader);
+    let [poison] = submit(&mut leader);
+    assert_eq!(crash(&mut leader), [healthy, poison]);
+
+    // As the prime suspect, it has the worker to itself until it finishes.
+    let [next] = submit(&mut leader);
+    let mut worker = worker(&leader);
+    assert_eq!(starts(&mut leader, &mut worker), [healthy]);
+    finish(&mut worker, healthy);
+    assert!(starts(&mut leader, &mut worker).contains(&next));
+    assert_eq!(lost(&leader, healthy), 0);
+}
+
+#[test]
+fn outages_neither_serialize_tasks_for_long_nor_give_unlimited_retries() {
+    let mut leader = leader();
+    let tasks = submit::<8>(&mut leader);
+    for (outage, separation_minutes) in (1_u32..).zip([5, 20, 80, 80, 80]) {
+        assert_eq!(crash(&mut leader), tasks);
+        assert_eq!(tasks.map(|id| lost(&leader, id)), [outage.saturating_sub(4); 8]);
+        leader.ms += (separation_minutes - 1) * MINUTE_MS;
+        leader.fail_over();
+        leader.pass(100);
+        let mut probe = worker(&leader);
+        let started = leader.starts(&mut probe);
+        assert_eq!(started.len(), 1);
+        probe.end(started[0], WorkerOutcome::Declined);
+        probe.request.leaving = true;
+        leader.sync(&mut probe);
+        leader.pass(MINUTE_MS);
+    }
+}
+
+#[test]
+fn the_policies_for_lost_attempts_keep_their_meaning() {
+    let mut leader = leader();
+    let policies = [LostPolicy::Fail, LostPolicy::RequeueNow];
+    let [fail, now] = policies.map(|on_lost| leader.submit(TaskSpec { on_lost, ..task(&[]) }));
+    let mut tolerant = task(&[]);
+    tolerant.rules.as_mut().unwrap().disconnect_tolerance_ms = Some(MINUTE_MS);
+    let tolerant = leader.submit(tolerant);
+    crash(&mut leader);
+    leader.pass(2 * MINUTE_MS);
+    assert_eq!(leader.state(fail), TaskState::Lost);
+    // They are abandoned at different times, but neither was alone.
+    assert_eq!([now, tolerant].map(|id| (leader.state(id), lost(&leader, id))), [(TaskState::Queued, 0); 2]);
+}
+
+#[test]
+fn other_losses_use_up_a_retry() {
+    let level = Feature::Suspects.level();
+    // The columns are the level, whether the worker is a single process, and the number of its tasks.
+    for row @ (level, single_process, count) in [(level - 1, true, 2), (level, false, 2), (level, true, 1)] {
+        let mut leader = Leader::with(|it| it.levels = levels(level));
+        let tasks: Vec<_> = (0..count).map(|_| leader.submit(task(&[]))).collect();
+        let mut worker = worker(&leader);
+        worker.request.single_process = single_process;
+        leader.sync(&mut worker);
+        leader.pass(FENCE_MS + 100);
+        assert_eq!(lost(&leader, tasks[0]), 1, "{row:?}");
+    }
+}
