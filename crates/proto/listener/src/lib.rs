@@ -24,6 +24,7 @@
 
 mod arrival;
 mod budget;
+mod disconnect;
 mod frames;
 mod handshake;
 mod listener;
@@ -41,6 +42,7 @@ mod upgraded;
 
 pub use arrival::{Admission, Applicant, Arrival, Door, Incoming, Unread};
 pub use budget::{Budget, Busy, Reservation};
+pub use disconnect::until_disconnected;
 pub use listener::{Limits, Listener};
 pub use metered::{serve_metered, serve_wire};
 pub use rewound::first_byte;

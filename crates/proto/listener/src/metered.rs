@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
@@ -19,7 +19,9 @@ use tarpc::server::{BaseChannel, Channel as _, Serve};
 use tarpc::{ClientMessage, RequestName, Response, ServerError};
 use tokio::io::{AsyncRead, AsyncReadExt as _, BufReader, WriteHalf};
 use tokio_util::codec::FramedWrite;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::disconnect::until_disconnected;
 use crate::frames::{Frames, checked};
 use crate::rewound::into_stream;
 use crate::unsent::Unsent;
@@ -51,8 +53,11 @@ pub async fn serve_wire<S>(wire: Wire, service: S, budget: Budget, caller: Strin
 where
     S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone,
 {
-    let service = Release { service, unsent: budget.unsent.clone(), caller: caller.as_str().into() };
-    BaseChannel::with_defaults(Transport::<S::Req>::new(into_stream(wire), budget, caller))
+    let input_ended = CancellationToken::new();
+    let reading = input_ended.clone().drop_guard();
+    let service =
+        Release { service, unsent: budget.unsent.clone(), caller: caller.as_str().into(), input_ended };
+    BaseChannel::with_defaults(Transport::<S::Req>::new(into_stream(wire), budget, caller, reading))
         .max_concurrent_requests(REQUESTS_MAX)
         .execute(service)
         .for_each_concurrent(None, |request| request)
@@ -106,6 +111,8 @@ struct Release<S> {
     service: S,
     unsent: Shares,
     caller: Arc<str>,
+    /// Cancelled once the caller has closed the connection. tarpc still completes its requests.
+    input_ended: CancellationToken,
 }
 
 impl<S: Serve<Req = ApiRequest, Resp = ApiResponse>> Serve for Release<S> {
@@ -117,7 +124,13 @@ impl<S: Serve<Req = ApiRequest, Resp = ApiResponse>> Serve for Release<S> {
         // Live output has its own limits, so that it cannot delay the large submissions of its caller.
         let is_output = matches!(declaration(&request).leader, Some(CallKind::Output | CallKind::Stream));
         let _held = (!is_output).then_some(reservation);
-        let response = self.service.serve(context, request).await?;
+        let waits_for_work =
+            matches!(&request, ApiRequest::WorkerSync { request, .. } if request.wait_ms > 0);
+        let disconnected = waits_for_work.then_some(&self.input_ended);
+        let response = until_disconnected(disconnected, pin!(self.service.serve(context, request))).await;
+        let aborted =
+            || ServerError::new(io::ErrorKind::ConnectionAborted, "the worker has disconnected".into());
+        let response = response.ok_or_else(aborted)??;
         Ok(Unsent::charge(response, &self.unsent, &self.caller))
     }
 }
@@ -129,16 +142,17 @@ struct Transport<R> {
 }
 
 impl<R> Transport<R> {
-    fn new(stream: Box<dyn Duplex>, budget: Budget, caller: String) -> Self
+    /// Returns a transport that drops `reading` at the end of its input.
+    fn new(stream: Box<dyn Duplex>, budget: Budget, caller: String, reading: DropGuard) -> Self
     where
         R: DeserializeOwned + Send + 'static,
     {
         let (reader, writer) = tokio::io::split(stream);
-        let state = (BufReader::new(reader), budget, caller);
-        let requests = stream::unfold(state, |(mut reader, budget, caller)| async move {
+        let state = (BufReader::new(reader), budget, caller, reading);
+        let requests = stream::unfold(state, |(mut reader, budget, caller, reading)| async move {
             // An error here means that the connection is closed.
             let length = reader.read_u32().await.ok()?;
-            Some((receive(&mut reader, length, &budget, &caller).await, (reader, budget, caller)))
+            Some((receive(&mut reader, length, &budget, &caller).await, (reader, budget, caller, reading)))
         });
         Self { requests: requests.fuse().boxed(), responses: FramedWrite::new(writer, Frames) }
     }

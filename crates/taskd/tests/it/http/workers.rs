@@ -85,6 +85,29 @@ pub(crate) fn charge() -> Value {
 }
 
 #[tokio::test]
+async fn a_long_poll_ends_when_its_worker_disconnects() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let http = free_addresses(2);
+    let cluster = Cluster::start_with(2, |config| {
+        config.set_quoted("http.listen", &http[usize::from(config.id == "n2")]);
+    })
+    .await;
+    let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
+    let follower = Caller(&http[usize::from(leader == "n1")], None);
+    let poll = json!({ "seq": 1, "name": "killed", "kinds": ["shop.charge"], "slots": 8, "wait_ms": 2_000 });
+    let mut connection = super::open(follower.0, SYNC, &[], &poll.to_string()).await;
+    connection.shutdown().await.unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains(" 409 Conflict"), "{response}");
+
+    let task = json!({ "kind": "shop.charge", "worker": true, "on_lost": "fail" });
+    let id = follower.submit(task).await;
+    assert_eq!(Worker { caller: follower, seq: 0 }.next().await["attempt"]["task"], id);
+}
+
+#[tokio::test]
 async fn an_attempt_survives_a_leader_change_and_its_result_reaches_a_waiter() {
     let http = free_addresses(2);
     let mut cluster = Cluster::start_with(2, |config| {

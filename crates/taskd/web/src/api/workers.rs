@@ -1,5 +1,6 @@
 //! The worker protocol: `/v1/workers` and `/v1/tasks/wait`.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Response};
@@ -66,8 +67,15 @@ async fn sync(
     // A request that only waits must not delay the large requests of its caller.
     let _reservation = (!request.ends.is_empty() || !request.reports.is_empty()).then_some(reservation);
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
-    let response = caller.call(within, call::worker_sync(session, request));
-    let response: SyncResponse = response.await?;
+    let disconnected = (request.wait_ms > 0).then_some(&site.activity.input_ended);
+    let response = pin!(caller.call(within, call::worker_sync(session, request)));
+    let response: SyncResponse =
+        listener::until_disconnected(disconnected, response).await.ok_or_else(|| {
+            ApiError::new(
+                ApiErrorKind::Conflict,
+                "the connection was closed while the request waited for work",
+            )
+        })??;
     let start_bytes = |start: &WorkerStart| {
         start.payload.len() + result_bytes(&start.inputs) + start.workflow.as_deref().map_or(0, replay_bytes)
     };
