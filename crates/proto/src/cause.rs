@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::message::{OUTPUT, is_snoozed};
-use crate::task::{AttemptEnd, TaskSpec, TaskState, TaskView};
+use crate::task::{AttemptEnd, TaskSpec, TaskState, TaskView, poll};
 
 /// The maximum length of [`TaskView::output_line`], in bytes.
 pub const OUTPUT_LINE_BYTES_MAX: usize = 200;
@@ -64,6 +64,13 @@ pub fn of_attempt(spec: &TaskSpec, state: TaskState, end: &AttemptEnd) -> String
     match end {
         AttemptEnd::NoProgress { after_ms } => exceeded("progress", Some(*after_ms)),
         AttemptEnd::TimedOut => exceeded("run", spec.run_timeout_ms),
+        _ if state == TaskState::TimedOut
+            && poll::is_not_yet(spec, end)
+            && let Some(options) = &spec.rules().poll =>
+        {
+            let timeout = poll::timeout(options);
+            format!("the condition was not met within the poll timeout of {timeout}; last check: {end}")
+        }
         // The leader has terminated an overdue attempt.
         _ if state == TaskState::TimedOut => exceeded("run", spec.run_timeout_ms),
         AttemptEnd::Signaled { signal } => {

@@ -59,6 +59,8 @@ pub fn of_task(spec: &TaskSpec) -> Option<Feature> {
     let has_timing = rules.jitter_ms.or(rules.stop_grace_ms).or(rules.warn_after_ms).is_some();
     let features = [
         (crate::value::of_payload(spec, &spec.payload).is_some(), Feature::LargeValues),
+        (rules.poll.is_some(), Feature::Polling),
+        (crate::task::secret::has_env_files(spec), Feature::EnvFiles),
         (rules.fifo, Feature::Fifo),
         (rules.worker && rules.disconnect_tolerance_ms.is_some(), Feature::WorkerTolerance),
         (

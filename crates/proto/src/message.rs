@@ -22,6 +22,8 @@ pub const REJOINING: &str = "joining again: ";
 pub const UPGRADE_HINT: &str = ": upgrade this node";
 /// The message of an attempt whose handler postponed its task. The released formats store such an attempt as failed.
 pub const SNOOZED: &str = "snoozed; does not count toward the attempt limit";
+/// The action that a runner names after "cannot" if a command's file of variables is missing or invalid.
+pub const READ_ENV_FILE: &str = "read env_file";
 /// The end of the stored progress message of a workflow whose decision keeps failing.
 pub const SUSPENDED: &str = "; suspended";
 /// The command that the status recommends until an operator has accepted a rollback.
@@ -145,6 +147,11 @@ pub fn reworded(message: &str) -> String {
 /// Returns true if the attempt's handler postponed its task, which is not a failure.
 pub fn is_snoozed(end: &crate::task::AttemptEnd) -> bool {
     matches!(end, crate::task::AttemptEnd::Failed { message } if message == SNOOZED)
+}
+
+/// Returns true if a command did not start because of its file of variables.
+pub fn is_env_file_fault(end: &crate::task::AttemptEnd) -> bool {
+    matches!(end, crate::task::AttemptEnd::Failed { message } if message.contains(READ_ENV_FILE))
 }
 
 /// Returns true if a printed [`AttemptEnd`](crate::task::AttemptEnd) is an exit code or a signal, and thus has no free text.

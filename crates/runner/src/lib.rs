@@ -54,6 +54,7 @@ mod check;
 mod context;
 mod deadline;
 mod driver;
+mod env_file;
 mod error;
 mod fault;
 mod fence;

@@ -1,4 +1,5 @@
-//! Secrets of commands: files of the node whose content becomes an environment variable.
+//! Secrets of commands: files of the node whose content becomes an environment variable, or that
+//! contain several variables.
 //!
 //! The daemon only lists the names, so that leaders know which node has which secret. The task's process reads the content
 //! immediately before it executes the command's program. The shim also reads it if it has to mask the output, and is then not
@@ -15,13 +16,19 @@ use std::time::Duration;
 
 use clock::Instant;
 use nix::fcntl::OFlag;
+use proto::message::READ_ENV_FILE;
 use proto::task::{ResourceLimits, secret};
 use serde::{Deserialize, Serialize};
 
+use crate::env_file;
 use crate::fault::{Fault, Step};
+use crate::service::TaskOptions;
 
 /// Upper bound on the size of a secret, in bytes. The kernel passes variables of up to 128 KiB to a program.
 pub(crate) const BYTES_MAX: u64 = 64 * 1024;
+/// The minimum length of a masked value from a file of variables, in bytes. Such files also contain settings
+/// like `DEBUG=1`, whose masking would make the output unreadable.
+const MASKED_BYTES_MIN: usize = 4;
 /// Upper bound on the secrets that a node offers, because each heartbeat lists them.
 const LISTED_MAX: usize = 128;
 /// Upper bound on the directory entries that are scanned.
@@ -92,11 +99,23 @@ impl Secrets {
         names.chain([(secret::FLAG.to_owned(), self.listed.why_not.clone())])
     }
 
-    /// Returns the files that a command gets, or the reason why it cannot get any.
-    pub(crate) fn wanted(&self, files: BTreeMap<String, String>, node: &str) -> Result<Wanted, String> {
+    /// Returns the files that a command gets, or the reason why it cannot get any. `env` contains the
+    /// command's own variables.
+    pub(crate) fn wanted(
+        &self,
+        options: &TaskOptions,
+        env: &BTreeMap<String, String>,
+        node: &str,
+    ) -> Result<Wanted, String> {
         match &self.dir {
-            _ if files.is_empty() => Ok(Wanted::default()),
-            Some(dir) => Ok(Wanted { dir: dir.clone(), node: node.to_owned(), files }),
+            _ if options.secrets.is_empty() && options.env_files.is_empty() => Ok(Wanted::default()),
+            Some(dir) => Ok(Wanted {
+                dir: dir.clone(),
+                node: node.to_owned(),
+                files: options.secrets.clone(),
+                env_files: options.env_files.clone(),
+                overridden: env.keys().filter(|_| !options.env_files.is_empty()).cloned().collect(),
+            }),
             None => Err(format!("node {node} has no secrets: {}", self.listed.why_not)),
         }
     }
@@ -146,29 +165,50 @@ pub(crate) struct Wanted {
     node: String,
     /// File of each environment variable.
     files: BTreeMap<String, String>,
+    /// Files of variables, in the order in which they apply.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    env_files: Vec<String>,
+    /// The variables that the command sets itself, so that the files of variables do not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    overridden: BTreeSet<String>,
 }
 
 impl Wanted {
     pub(crate) fn is_empty(&self) -> bool {
-        self.files.is_empty()
+        self.files.is_empty() && self.env_files.is_empty()
     }
 
     /// Reads the variables with their values. Blocking.
-    pub(crate) fn read(&self) -> Result<Vec<(&str, OsString)>, Fault> {
-        let values = self.files.iter().map(|(variable, file)| match read_file(&self.dir.join(file)) {
-            Ok(value) => Ok((variable.as_str(), value)),
-            Err(error) => {
-                let (dir, node) = (self.dir.display(), &self.node);
-                let what = format!("read secret {file:?} from {dir} on node {node}");
-                Err(Fault::new(Step::Program, what, &error, &ResourceLimits::default()))
-            }
-        });
-        values.collect()
+    pub(crate) fn read(&self) -> Result<BTreeMap<String, OsString>, Fault> {
+        let fault = |action: &str, file: &str, error: io::Error| {
+            let what = format!("{action} {file:?} from {} on node {}", self.dir.display(), self.node);
+            Fault::new(Step::Program, what, &error, &ResourceLimits::default())
+        };
+        let mut values = BTreeMap::new();
+        for file in &self.env_files {
+            let variables =
+                read_env_file(&self.dir.join(file)).map_err(|error| fault(READ_ENV_FILE, file, error))?;
+            let variables = variables.into_iter().filter(|(name, _)| !self.overridden.contains(name));
+            values.extend(variables.map(|(name, value)| (name, value.into())));
+        }
+        for (variable, file) in &self.files {
+            let value = read_file(&self.dir.join(file)).map_err(|error| fault("read secret", file, error))?;
+            values.insert(variable.clone(), value);
+        }
+        Ok(values)
+    }
+
+    /// Reads the values that must not appear in forwarded output. Blocking.
+    pub(crate) fn read_masked(&self) -> Result<Vec<OsString>, Fault> {
+        let variables = self.read()?.into_iter();
+        let masked = variables
+            .filter(|(name, value)| self.files.contains_key(name) || value.len() >= MASKED_BYTES_MIN);
+        Ok(masked.map(|(_, value)| value).collect())
     }
 
     /// Returns the versions of the files without reading them, or `None` if one is missing. Blocking.
     pub(crate) fn versions(&self) -> Option<Vec<Version>> {
-        let versions = self.files.values().map(|file| {
+        let versions = self.files.values().chain(&self.env_files).map(|file| {
             let metadata = fs::metadata(self.dir.join(file)).ok()?;
             Some(Version {
                 inode: metadata.ino(),
@@ -190,8 +230,22 @@ pub(crate) struct Version {
     bytes: u64,
 }
 
+fn read_env_file(path: &Path) -> io::Result<BTreeMap<String, String>> {
+    env_file::parse(&read_bytes(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
 /// Reads a secret, without its trailing line break.
 fn read_file(path: &Path) -> io::Result<OsString> {
+    let value = read_bytes(path)?;
+    if value.contains(&0) {
+        let message = "the file contains a NUL character, which is not allowed in an environment variable";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    Ok(OsString::from_vec(value))
+}
+
+/// Reads a file of up to [`BYTES_MAX`] bytes, without its trailing line break.
+fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let invalid = |what: String| Err(io::Error::new(io::ErrorKind::InvalidData, what));
     // Without `O_NONBLOCK`, opening a named pipe would wait for a writer.
     let file = File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)?;
@@ -207,12 +261,7 @@ fn read_file(path: &Path) -> io::Result<OsString> {
     if value.len() as u64 > BYTES_MAX {
         return invalid(format!("the file is larger than {BYTES_MAX} bytes"));
     }
-    if value.contains(&0) {
-        return invalid(
-            "the file contains a NUL character, which is not allowed in an environment variable".to_owned(),
-        );
-    }
-    Ok(OsString::from_vec(value))
+    Ok(value)
 }
 
 #[cfg(test)]
@@ -291,14 +340,15 @@ mod tests {
     #[test]
     fn a_node_without_secrets_says_what_to_do() {
         let secrets = Secrets::new(None, Instant::default());
-        assert_eq!((secrets.look_at(), secrets.wanted(BTreeMap::new(), "n1")), (None, Ok(Wanted::default())));
-        let files: BTreeMap<_, _> = [("P".to_owned(), "vault-db".to_owned())].into();
-        let why = secrets.wanted(files.clone(), "n1").unwrap_err();
+        let (mut options, env) = (TaskOptions::default(), BTreeMap::new());
+        assert_eq!((secrets.look_at(), secrets.wanted(&options, &env, "n1")), (None, Ok(Wanted::default())));
+        options.secrets.insert("P".to_owned(), "vault-db".to_owned());
+        let why = secrets.wanted(&options, &env, "n1").unwrap_err();
         assert!(why.contains("node n1") && why.contains("exec.secrets is not set"), "{why}");
 
         let dir = tempfile::tempdir().unwrap();
         let secrets = Secrets::new(Some(dir.path().to_owned()), Instant::default());
-        let fault = secrets.wanted(files, "n1").unwrap().read().unwrap_err();
+        let fault = secrets.wanted(&options, &env, "n1").unwrap().read().unwrap_err();
         let place = format!("cannot read secret \"vault-db\" from {}", dir.path().display());
         assert!(
             fault.words.starts_with(&place) && fault.words.contains("on node n1: No such file"),

@@ -306,7 +306,7 @@ pub(crate) fn step_task(engine: &Engine, task: &Task, end: Option<TaskState>) ->
         submitted_ms: task.submitted_ms,
         started_ms: first_start_ms(task),
         finished_ms: task.finished_ms,
-        progress: task.progress().cloned(),
+        progress: task.progress().cloned().or_else(|| polling_progress(task)),
         reason: end
             .filter(|end| *end != TaskState::Succeeded || task.is_cleanup() && task.note.is_some())
             .map(|_| step_failure(task)),
@@ -339,7 +339,20 @@ fn sample(listing: &Listing<'_>, step: StepId, max: usize) -> Vec<Listed> {
         .collect()
 }
 
+/// Describes what an unfinished step polls for.
+fn polling_progress(task: &Task) -> Option<proto::progress::Progress> {
+    let exit_code = task.polling().filter(|_| !task.state().is_final())?.exit_code;
+    let timing = proto::task::poll::timing(task.spec.rules().poll.as_deref()?);
+    Some(proto::progress::Progress::new(
+        None,
+        Some(&format!("polling {timing}; last check: exit {exit_code}")),
+    ))
+}
+
 fn first_start_ms(task: &Task) -> Option<u64> {
+    if let Some(polling) = task.polling() {
+        return Some(polling.since_ms);
+    }
     task.attempts
         .iter()
         .find(|attempt| !task.never_started(attempt.number))

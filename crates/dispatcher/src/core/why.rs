@@ -72,7 +72,16 @@ impl Core {
         }
         let advice = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
-        Why { id: task.id(), state: task.state(), reason, remedy: advice, cause, cancelled_dependents }
+        let outdated = self.outdated(task);
+        Why {
+            id: task.id(),
+            state: task.state(),
+            reason,
+            remedy: advice,
+            cause,
+            cancelled_dependents,
+            outdated,
+        }
     }
 
     fn why_delayed(&self, now: Now, task: &Task, until: Instant) -> Explanation {
@@ -92,6 +101,16 @@ impl Core {
             .waiting()
             .delayed_until(task.id())
             .map_or(Duration::ZERO, |until| until.since(now.at));
+        if let Some((polling, deadline_ms)) = task.polling().zip(task.poll_deadline_ms()) {
+            let timeout = span(Duration::from_millis(deadline_ms.saturating_sub(now.wall_ms)));
+            let reason = format!(
+                "polling: the condition is not met yet (exit {}); the next check is in {}, and the poll \
+                 timeout expires in {timeout}",
+                polling.exit_code,
+                span(left)
+            );
+            return Explanation::new(reason, Hint::RunNow(task.id()));
+        }
         let debounced = match task.spec.rules().keys.as_ref().and_then(|keys| keys.debounce_ms) {
             _ if !task.has_not_run() && task.is_for_worker() => "; its handler has snoozed it",
             Some(_) => "; it is debounced, so another submission with its unique key may restart the delay",

@@ -95,6 +95,7 @@ pub(crate) fn error_message(task: &Task) -> String {
             let what = if task.is_for_worker() { "attempt" } else { "node" };
             format!("the task's {what} was lost, and its on-lost policy is fail ({end})")
         }
+        TaskState::TimedOut if task.spec.rules().poll.is_some() => cause_of(task),
         TaskState::TimedOut => {
             let end = task.attempts.last().and_then(|attempt| attempt.end.as_ref());
             let timeout = if matches!(end, Some(AttemptEnd::NoProgress { .. })) { "progress" } else { "run" };

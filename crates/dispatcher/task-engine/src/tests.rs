@@ -5,6 +5,7 @@ mod embedded;
 mod feature_levels;
 mod late_outcomes;
 mod placing;
+mod polling;
 mod queue_keys;
 mod retention;
 mod waiting_cost;

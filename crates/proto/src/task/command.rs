@@ -25,6 +25,10 @@ pub struct ExecPayload {
     /// of the node that runs the command. See [`secret::check`](super::secret::check) for the restrictions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
+    /// The names of files in `exec.secrets` that contain environment variables in dotenv syntax. A later file
+    /// overrides an earlier one, and `env` and `secrets` override all files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub env_files: Vec<String>,
     /// The name or numeric ID of the user to run the command as. Defaults to the node's `exec.user` if set, or else to the
     /// daemon's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]

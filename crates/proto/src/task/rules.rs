@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{QueueKeys, TaskState};
+use super::{Poll, QueueKeys, TaskState};
 use crate::TaskId;
 use crate::job::{FanOut, JobName, StepOf};
 use crate::placement::Placing;
@@ -87,6 +87,9 @@ pub struct Rules {
     /// not rescheduled, and keeps its locks, until this time has passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disconnect_tolerance_ms: Option<u64>,
+    /// The options of a command that is repeated until its condition is met.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poll: Option<Box<Poll>>,
 }
 
 impl Rules {

@@ -46,7 +46,8 @@ pub enum InvalidRunOptions {
 }
 
 /// Validates the options `job`, `workflow`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace`, `warn_after`,
-/// `fifo`, `on_failure_kind` and `disconnect_tolerance`. `has_items` is true for a step that runs for each item of a list.
+/// `fifo`, `on_failure_kind`, `disconnect_tolerance` and those for polling.
+/// `has_items` is true for a step that runs for each item of a list.
 ///
 /// # Errors
 /// Returns the first invalid value or combination.
@@ -58,6 +59,9 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), Invalid
     let is_tolerant = rules.disconnect_tolerance_ms.is_some();
     let callback = rules.on_failure_kind.as_deref();
     callback.map_or(Ok(()), crate::operate::check_kind).map_err(InvalidRunOptions::CallbackKind)?;
+    if let Some(message) = super::poll::problem(spec) {
+        return Err(InvalidRunOptions::Rule(message));
+    }
     let problems = [
         (rules.step.is_some(), "step can be set only on tasks created by a run"),
         (rules.repeats.is_some() && rules.job.is_none(), "only a run of a job can repeat another run"),

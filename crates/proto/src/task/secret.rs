@@ -1,7 +1,10 @@
 //! Secrets: environment variables that are set to the contents of files on the node that runs a command. A task contains only the
 //! file names, so the values are never sent to the cluster.
 
-use super::ExecPayload;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::{ExecPayload, TaskSpec};
 
 /// The `taskd task submit` flag that requests a secret. Nodes announce it like a [`Capability`](super::Capability), and once more with
 /// the name of each secret file that they have.
@@ -9,6 +12,9 @@ pub const FLAG: &str = "--secret";
 
 /// Upper bound on the secrets of one command.
 pub const COUNT_MAX: usize = 32;
+
+/// Upper bound on the files of variables of one command.
+pub const ENV_FILES_MAX: usize = 8;
 
 /// Upper bound on the length of a file's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
@@ -39,7 +45,7 @@ pub fn check_file(name: &str) -> Result<(), String> {
     Err(format!("secret name {name:?} {wrong}: use the name of a file in the nodes' exec.secrets directory"))
 }
 
-/// Validates the number, the variable names and the file names of a command's secrets.
+/// Validates the number, the variable names and the file names of a command's secrets and files of variables.
 ///
 /// # Errors
 /// Returns a message that describes the first problem.
@@ -62,7 +68,23 @@ pub fn check(payload: &ExecPayload) -> Result<(), String> {
         }
         check_file(file)?;
     }
-    Ok(())
+    let count = payload.env_files.len();
+    if count > ENV_FILES_MAX {
+        return Err(format!("too many files in env_file ({count}, maximum {ENV_FILES_MAX})"));
+    }
+    payload.env_files.iter().try_for_each(|file| check_file(file).map_err(|why| format!("env_file: {why}")))
+}
+
+/// Returns true if the task is a command with the field [`ExecPayload::env_files`].
+pub(crate) fn has_env_files(spec: &TaskSpec) -> bool {
+    #[derive(Deserialize)]
+    struct Command {
+        env_files: Option<IgnoredAny>,
+    }
+    let text = (spec.kind == "exec").then(|| str::from_utf8(&spec.payload).ok()).flatten();
+    // The search avoids parsing most commands.
+    let command = text.filter(|text| text.contains("env_files")).map(serde_json::from_str::<Command>);
+    matches!(command, Some(Ok(Command { env_files: Some(_) })))
 }
 
 #[cfg(test)]
@@ -109,6 +131,10 @@ mod tests {
         ] {
             let error = check(&payload(secrets)).unwrap_err();
             assert!(error.contains(says), "{secrets:?}: {error}");
+        }
+        for (files, says) in [(vec!["../f"], "env_file: secret name"), (vec!["f"; 9], "too many files")] {
+            let env_files = files.into_iter().map(str::to_owned).collect();
+            assert!(check(&ExecPayload { env_files, ..payload(&[]) }).unwrap_err().contains(says));
         }
         let mut many = payload(&[]);
         many.secrets = (0..=COUNT_MAX).map(|n| (format!("S{n}"), "f".to_owned())).collect();

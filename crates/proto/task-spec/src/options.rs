@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use proto::job::{self, FanOut};
 use proto::millis;
 use proto::placement::{Placing, Term};
-use proto::task::{ExecPayload, Limit, LostPolicy, PidNamespace, QueueKeys, Rate, Rules, TaskSpec};
+use proto::task::{ExecPayload, Limit, LostPolicy, PidNamespace, Poll, QueueKeys, Rate, Rules, TaskSpec};
 
 use crate::declare::declare;
 use crate::syntax::{
@@ -193,6 +193,22 @@ declare! {
         set: |task| rules(task).permanent_exit_codes.push(code),
         get: |task| task.rules().permanent_exit_codes.iter(),
     }
+    /// Repeat the command for up to this long while it reports that its condition is not met yet. The task
+    /// holds no slot between these checks, and they use no retries
+    poll_timeout(timeout: Duration): One(DURATION, "DURATION") {
+        set: |task| poll_mut(task).timeout_ms = Some(millis(timeout)),
+        get: |task| poll(task).and_then(|poll| poll.timeout_ms).map(Duration::from_millis),
+    }
+    /// Time between the checks of a polling command, at least 1s; 30s by default
+    poll_interval(interval: Duration): One(DURATION, "DURATION") {
+        set: |task| poll_mut(task).interval_ms = Some(millis(interval)),
+        get: |task| poll(task).and_then(|poll| poll.interval_ms).map(Duration::from_millis),
+    }
+    /// Exit codes with which a polling command reports that its condition is not met yet; 1 to 125 by default
+    poll_on(code: i32): List(range::<i32>(1, 255), "CODE,…") {
+        set: |task| poll_mut(task).exit_codes.push(code),
+        get: |task| poll(task).map_or(&[][..], |poll| &poll.exit_codes).iter(),
+    }
     /// Conditions that the node's labels must meet, for example `disk=ssd`, `zone!=b`, `zone=a|b` or `!spare`
     require(term: Term): List(TERM, "TERM") {
         set: |task| placement_mut(task).require.push(term),
@@ -272,6 +288,12 @@ declare! {
     secret[name](file: impl Into<String>): Table(TEXT, "NAME=FILE") {
         set: |command| command.secrets.insert(name.into(), file.into()),
         get: |command| command.secrets.iter(),
+    }
+    /// Files in the node's `exec.secrets` directory that contain environment variables as NAME=VALUE lines. A
+    /// later file overrides an earlier one, and `env` and `secret` override all files
+    env_file(file: impl Into<String>): List(TEXT, "FILE") {
+        set: |command| command.env_files.push(file.into()),
+        get: |command| command.env_files.iter(),
     }
     /// Working directory of the command
     cwd(directory: impl Into<String>): One(TEXT, "DIR") {
@@ -457,6 +479,14 @@ fn keys(task: &TaskSpec) -> Option<&QueueKeys> {
 
 fn keys_mut(task: &mut TaskSpec) -> &mut QueueKeys {
     rules(task).keys.get_or_insert_default()
+}
+
+fn poll(task: &TaskSpec) -> Option<&Poll> {
+    task.rules().poll.as_deref()
+}
+
+fn poll_mut(task: &mut TaskSpec) -> &mut Poll {
+    rules(task).poll.get_or_insert_default()
 }
 
 fn placement(task: &TaskSpec) -> Option<&Placing> {

@@ -29,6 +29,8 @@ struct Command {
     pid_namespace: PidNamespace,
     #[serde(default)]
     secrets: BTreeMap<String, String>,
+    #[serde(default)]
+    env_files: Vec<String>,
 }
 
 impl Requirements {
@@ -46,7 +48,9 @@ impl Requirements {
         let capabilities = Capability::of(&command.task_limits, command.pid_namespace);
         // Runners reject commands with other names, or with more secrets.
         let files = command.secrets.into_values().filter(|file| secret::check_file(file).is_ok());
-        let files: BTreeSet<_> = files.take(secret::COUNT_MAX).collect();
+        let env_files = command.env_files.into_iter().filter(|file| secret::check_file(file).is_ok());
+        let files: BTreeSet<_> =
+            files.take(secret::COUNT_MAX).chain(env_files.take(secret::ENV_FILES_MAX)).collect();
         let files = files.iter().map(|file| secret::ability(file));
         Self {
             user: command.user.filter(|user| user.len() <= USER_BYTES_MAX),
@@ -61,7 +65,8 @@ mod tests {
 
     #[test]
     fn only_top_level_fields_are_requirements() {
-        let rows: [(&str, Option<&str>, &[&str]); 7] = [
+        let rows: [(&str, Option<&str>, &[&str]); 8] = [
+            (r#"{"secrets": {"A": "f"}, "env_files": ["g", "f"]}"#, None, &["--secret f", "--secret g"]),
             (r#" {"argv": ["id"], "user": "backup", "from_a_later_release": 1}"#, Some("backup"), &[]),
             (r#"{"argv": ["id"], "\u0075ser": "backup"}"#, Some("backup"), &[]),
             (

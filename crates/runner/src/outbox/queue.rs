@@ -67,6 +67,8 @@ impl Upload {
 pub(crate) struct Queue {
     uploads: HashMap<AttemptId, Upload>,
     running: BTreeSet<AttemptId>,
+    /// The running checks of polling tasks, each with the exit codes after which its output is not archived.
+    checks: HashMap<AttemptId, Vec<i32>>,
     /// The running attempt that was measured last.
     measured_last: Option<AttemptId>,
     /// The finished attempts, oldest first.
@@ -92,15 +94,25 @@ impl Queue {
         self.running.insert(attempt);
     }
 
+    /// Withholds the output of a running attempt until it has finished with none of these exit codes, if
+    /// there are any.
+    pub(crate) fn set_not_yet_codes(&mut self, attempt: AttemptId, codes: Vec<i32>) {
+        if !codes.is_empty() {
+            self.checks.insert(attempt, codes);
+        }
+    }
+
     /// Records that an attempt has finished. Returns true if it has output to archive.
     pub(crate) fn ended(&mut self, outcome: &Outcome, has_directory: bool) -> bool {
         let attempt = outcome.attempt;
+        let not_yet_codes = self.checks.remove(&attempt).unwrap_or_default();
+        let is_repeated = matches!(outcome.end, AttemptEnd::Exited { code } if not_yet_codes.contains(&code));
         if !self.running.remove(&attempt) {
             return false;
         }
         let Some(mut upload) = self.uploads.remove(&attempt) else { return false };
         upload.end = upload.end.max(outcome.output_bytes).max(upload.archived.offset);
-        if !has_directory || upload.end == 0 || upload.archived.is_complete {
+        if is_repeated || !has_directory || upload.end == 0 || upload.archived.is_complete {
             return false;
         }
         if upload.is_bulk && !outcome.end.is_success() && outcome.end != AttemptEnd::Cancelled {
@@ -186,7 +198,8 @@ impl Queue {
     /// Returns the running attempts that have unarchived output, and the oldest `ended_max` finished attempts.
     pub(super) fn pending(&self, ended_max: usize) -> (Uploads, Uploads) {
         let upload = |attempt: &AttemptId| Some((*attempt, *self.uploads.get(attempt)?));
-        let running = self.running.iter().filter_map(upload).filter(|(_, upload)| upload.pending_bytes() > 0);
+        let running = self.running.iter().filter(|attempt| !self.checks.contains_key(attempt));
+        let running = running.filter_map(upload).filter(|(_, upload)| upload.pending_bytes() > 0);
         (running.collect(), self.ended.values().take(ended_max).filter_map(upload).collect())
     }
 

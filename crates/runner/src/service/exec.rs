@@ -113,6 +113,9 @@ pub(crate) struct TaskOptions {
     /// File of the secret in each environment variable.
     #[serde(default)]
     pub(crate) secrets: BTreeMap<String, String>,
+    /// Files of variables, in the order in which they apply.
+    #[serde(default)]
+    pub(crate) env_files: Vec<String>,
 }
 
 impl TaskOptions {

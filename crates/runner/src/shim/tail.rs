@@ -54,8 +54,8 @@ impl Tail {
 
     /// Returns false if a secret is unreadable, in which case a command does not start.
     fn read_secrets(&mut self) -> bool {
-        let Ok(values) = self.secrets.read() else { return false };
-        for (_, value) in values {
+        let Ok(values) = self.secrets.read_masked() else { return false };
+        for value in values {
             self.mask.add(value.as_encoded_bytes());
         }
         true

@@ -126,3 +126,18 @@ async fn usage_covers_the_child_processes_but_not_the_daemon() {
     }
     drop(ballast);
 }
+
+#[tokio::test]
+async fn checks_that_are_repeated_are_not_archived() {
+    let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
+    let node = boot(dir.path(), &link, 1, true).await;
+    for (n, script) in [(1, "echo not yet; exit 1"), (2, "echo ready"), (3, "echo typo; exit 127")] {
+        let context = proto::runner::StartContext { not_yet_codes: vec![1], ..Default::default() };
+        let start =
+            Start { attempt: attempt(n), spec: sh(script), checkpoint: None, context: Some(context.into()) };
+        assert_eq!(node.try_start(node.batch(vec![start])).await, Ok(vec![StartReply::Accepted]));
+        link.end_of(attempt(n)).await;
+    }
+    assert_eq!(Vec::from_iter(pieces(&node.handle, 2).await.into_keys()), [2, 3]);
+    node.stop().await;
+}

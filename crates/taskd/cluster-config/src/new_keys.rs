@@ -13,7 +13,17 @@ struct NewKeys {
 }
 
 /// The latest release comes first.
-const RELEASES: [NewKeys; 3] = [
+const RELEASES: [NewKeys; 5] = [
+    NewKeys {
+        feature: Feature::Polling,
+        of_sections: &[("job", &[]), ("schedule", &["poll_timeout", "poll_interval", "poll_on"])],
+        of_steps: &["poll_timeout", "poll_interval", "poll_on"],
+    },
+    NewKeys {
+        feature: Feature::EnvFiles,
+        of_sections: &[("job", &[]), ("schedule", &["env_file"])],
+        of_steps: &["env_file"],
+    },
     NewKeys {
         feature: Feature::Fifo,
         of_sections: &[("job", &[]), ("schedule", &["fifo"])],

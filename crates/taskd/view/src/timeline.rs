@@ -247,6 +247,9 @@ impl Timeline {
 
 /// Describes the outcome of an attempt of a task. A worker's handler has no exit code.
 pub fn outcome(spec: &TaskSpec, end: &AttemptEnd) -> String {
+    if spec.rules().poll.is_some() && proto::message::is_snoozed(end) {
+        return "condition not met yet".to_owned();
+    }
     if spec.rules().worker && end.is_success() { "succeeded".to_owned() } else { end.to_string() }
 }
 

@@ -41,7 +41,7 @@ export function tries({ submitted_ms, finished_ms, attempts, spec }) {
       return html`<tr>
         <td>${number}</td>
         <td>${node}</td>
-        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && succeeded(how) ? "succeeded" : html`<span class=${bad ? "clamp" : ""}>${words(firstLine(end(how)))}</span>`}${killed(leftovers)}</td>
+        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && succeeded(how) ? "succeeded" : spec.rules?.poll && snoozed(how) ? "not yet" : html`<span class=${bad ? "clamp" : ""}>${words(firstLine(end(how)))}</span>`}${killed(leftovers)}</td>
         <td class="number">${span(ended - began)}</td>
         ${measured ? html`<td class="number">${usage ? precise(usage.cpu_ms) : "–"}</td><td class="number">${usage ? bytes(usage.peak_memory_bytes) : "–"}</td>` : nothing}
         <td class="bar">${bar(at(began), at(ended), bad, at(attempts[index - 1]?.ended_ms ?? from))}</td>

@@ -106,7 +106,10 @@ export const withOutput = (reason, line) => (line ? `${reason}; output: ${line}`
 export function cause({ state, note, attempts, spec, output_line }) {
   const how = attempts.findLast((attempt) => attempt.end)?.end;
   const isOverdue = how === "timed_out" || (state === "timed_out" && !how?.no_progress);
-  const timeout = isOverdue && spec.run_timeout_ms && `exceeded the run timeout of ${precise(spec.run_timeout_ms)}`;
+  const poll = how?.exited && spec.rules?.poll;
+  const timeout = isOverdue && (poll
+    ? `the condition was not met within the poll timeout of ${precise(poll.timeout_ms)}; last check: ${end(how)}`
+    : spec.run_timeout_ms && `exceeded the run timeout of ${precise(spec.run_timeout_ms)}`);
   const message = (how?.failed ?? how?.refused)?.message ?? how?.lost?.reason;
   return withOutput(firstLine(note || timeout || message || end(how)), output_line);
 }

@@ -99,7 +99,7 @@ export const fanOut = ({ for_each, all_nodes }) => (for_each ? "for each item" :
 
 /** Describes whether a step is a cleanup, is conditional or may fail, or returns an empty string.
  * @type {(step: StepOutline) => string} */
-export const role = ({ undoes, rollback, conditional, allow_failure }) => [undoes && (s.run?.task.spec.rules?.workflow ? "cleanup" : `${rollback ? "rolls back" : "undoes"} ${undoes}`), conditional && "conditional", allow_failure && "may fail"].filter(Boolean).join(", ");
+export const role = ({ undoes, rollback, conditional, allow_failure, poll }) => [undoes && (s.run?.task.spec.rules?.workflow ? "cleanup" : `${rollback ? "rolls back" : "undoes"} ${undoes}`), conditional && "conditional", allow_failure && "may fail", poll && "polls"].filter(Boolean).join(", ");
 
 /** Draws the graph. `describe(step)` returns the step's `detail` line and optionally its `icon`, `state` and `href`. The graph is a
  * single tab stop, which is the `selected` step or else the first one.

@@ -149,11 +149,12 @@ const details = (task) => html`${isDelayed(task) && !delegated() ? runNow(task) 
 function taskPanel({ step, tasks }, task) {
   const { index, page, why } = /** @type {LoadedStep} */ (loaded());
   const listed = [...(page ?? []), ...tasks].find((one) => one.index === index);
+  const reported = task.progress ?? (task.spec.rules?.poll ? listed?.progress : null);
   return html`
     ${fanOut(step) ? html`<div class="heading">
       <h2><small>${step.all_nodes ? "Node" : "Item"}</small> ${step.all_nodes ? listed?.node ?? task.spec.rules?.step?.node : named(listed?.item ?? index)}</h2> ${state(task.state)} ${details(task)}
     </div>` : nothing}
-    ${task.progress && !task.finished_ms ? html`<p>${progress(task.progress)}</p>` : nothing}
+    ${reported && !task.finished_ms ? html`<p>${progress(reported)}</p>` : nothing}
     ${listed?.gate ? html`<p>${gateDetails(listed)}</p> ${task.result === "null" ? nothing : result(task)}` : task.attempts.length > 0 ? html`${tries(task)} ${outcome(task)}` : html`<p>${advice(why?.reason ?? task.note ?? "")}</p>`}
     ${listed?.gate ? nothing : payload(task, "Step arguments")}`;
 }

@@ -297,6 +297,7 @@ fn step_view(engine: &Engine, name: &str, kind: &str, task: Option<(&Task, Optio
             undoes: None,
             conditional: false,
             allow_failure: false,
+            poll: None,
         },
         state,
         total: task.is_some().into(),

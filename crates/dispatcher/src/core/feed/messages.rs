@@ -138,6 +138,9 @@ fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&A
         (None, TaskState::Blocked) => format!("{name} was submitted and is waiting for dependencies"),
         (None, TaskState::Cancelled) => format!("{name} was submitted and immediately cancelled"),
         (None, _) => format!("{name} was submitted"),
+        (Some(TaskState::Running), TaskState::Scheduled) if task.and_then(Task::polling).is_some() => {
+            format!("{name} is waiting for its next check")
+        }
         (_, TaskState::Scheduled) => format!("{name} is waiting for its start time"),
         (_, TaskState::Blocked) => format!("{name} is waiting for dependencies"),
         (Some(TaskState::Running), TaskState::Queued) => format!("{name} is queued again{how}"),

@@ -26,6 +26,9 @@ pub struct Inherited {
     /// The file of each secret, by variable.
     #[serde(default)]
     pub secrets: BTreeMap<String, String>,
+    /// The files of variables.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub env_files: Vec<String>,
 }
 
 impl Inherited {
@@ -33,7 +36,7 @@ impl Inherited {
     fn of(spec: &TaskSpec) -> Self {
         let command =
             (spec.kind == task_spec::EXEC).then(|| serde_json::from_slice::<Self>(&spec.payload).ok());
-        let Self { env, mut secrets } = command.flatten().unwrap_or_default();
+        let Self { env, mut secrets, mut env_files } = command.flatten().unwrap_or_default();
         // An invalid variable may be the reason why the task has failed, and must not make its hook fail too.
         let is_valid =
             |name: &str| !name.is_empty() && !name.contains(['=', '\0']) && !environment::is_withheld(name);
@@ -56,7 +59,9 @@ impl Inherited {
         {
             secrets.clear();
         }
-        Self { env, secrets }
+        env_files.retain(|file| secret::check_file(file).is_ok());
+        env_files.truncate(secret::ENV_FILES_MAX);
+        Self { env, secrets, env_files }
     }
 }
 

@@ -3,6 +3,7 @@
 use proto::cause::{self, OUTPUT_LINE_BYTES_MAX, is_error};
 use proto::message::without_item;
 use proto::schedule::ScheduleSpec;
+use proto::task::poll::is_not_yet;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskState};
 use serde::{Deserialize, Serialize};
 
@@ -146,6 +147,9 @@ impl Task {
         match self.ended_attempts().next().and_then(|attempt| attempt.end.as_ref()) {
             Some(AttemptEnd::Failed { message } | AttemptEnd::Refused { message }) => pattern(message),
             Some(AttemptEnd::Lost { reason }) => pattern(reason),
+            Some(end) if self.state() == TaskState::TimedOut && is_not_yet(&self.spec, end) => {
+                with_output(&pattern(&cause::of_attempt(&self.spec, self.state(), end)))
+            }
             Some(end @ AttemptEnd::Exited { .. }) => with_output(&end.to_string()),
             // A signal or a timeout interrupts the output at an arbitrary line.
             Some(end) => end.to_string(),

@@ -19,7 +19,7 @@ use crate::read::{field_names, read, read_fields};
 
 /// The maximum number of capabilities that a command can require. The leader derives the list from the payload, whatever a client
 /// sends.
-const CAPABILITIES_MAX: usize = Capability::ALL.len() + secret::COUNT_MAX;
+const CAPABILITIES_MAX: usize = Capability::ALL.len() + secret::COUNT_MAX + secret::ENV_FILES_MAX;
 
 /// A task within the limits, or the reason why it is rejected. A rejected task is dropped immediately, so the limits also bound
 /// the memory of a request.

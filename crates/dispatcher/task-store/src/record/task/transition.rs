@@ -56,6 +56,7 @@ impl Task {
             }
             Transition::Reopen => {
                 self.finished_ms = None;
+                self.polling = None;
                 (Queued, from.is_final())
             }
         };
