@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ScheduleId;
+use crate::schedule::{NominalTime, Origin};
+use crate::{ScheduleId, TaskId};
 
 /// The maximum number of ticks in one backfill.
 pub const TICKS_MAX: usize = 10_000;
@@ -33,6 +34,29 @@ pub struct NewBackfill {
     pub parallel: u32,
     /// Whether to return the plan without starting the backfill.
     pub dry_run: bool,
+}
+
+/// A request to run a schedule's current definition for the time of one of its runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repetition {
+    /// The ID of the earlier run, or a prefix of it.
+    pub run: String,
+    /// The ID of the new task. The client generates it so that a lost response never duplicates the task.
+    pub task: TaskId,
+    /// The earlier run, which may be archived. The receiving node sets it.
+    #[serde(default)]
+    pub original: Option<OriginalRun>,
+}
+
+/// The properties that a [`Repetition`] takes from the earlier run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginalRun {
+    /// The schedule and the tick.
+    pub origin: Origin,
+    /// The local date and time that the run is for.
+    pub nominal: Option<Box<NominalTime>>,
+    /// The node to which the run was bound. It applies only to an `@reboot` schedule.
+    pub node: Option<String>,
 }
 
 /// The range and the progress of a backfill.

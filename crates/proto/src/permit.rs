@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiRequest, Via};
-use crate::backfill::BackfillRequest;
+use crate::backfill::{BackfillRequest, Repetition};
 use crate::bulk::{BulkAction, BulkOrder};
 use crate::failures::GroupScope;
 use crate::schedule::{ScheduleName, ScheduleOrder};
@@ -44,6 +44,8 @@ pub enum Action {
     ScheduleOrder(ScheduleOrder),
     /// A backfill of a schedule.
     Backfill(ScheduleName, BackfillRequest),
+    /// A repetition of a schedule's run.
+    RepeatRun(ScheduleName, Box<Repetition>),
 }
 
 /// Returns the request as an action, or `None` if the leader does not need to check it.
@@ -63,6 +65,7 @@ pub fn action(request: &ApiRequest) -> Option<Action> {
         }
         ApiRequest::ScheduleOrder { order, .. } => Action::ScheduleOrder(order.clone()),
         ApiRequest::Backfill { name, request, .. } => Action::Backfill(name.clone(), request.clone()),
+        ApiRequest::RepeatRun { name, request, .. } => Action::RepeatRun(name.clone(), request.clone()),
         _ => return None,
     })
 }
@@ -80,5 +83,6 @@ pub fn request(via: Via, action: Action) -> ApiRequest {
         Action::BulkGroup(order, scope) => ApiRequest::BulkGroup { via, order, scope },
         Action::ScheduleOrder(order) => ApiRequest::ScheduleOrder { via, order },
         Action::Backfill(name, request) => ApiRequest::Backfill { via, name, request },
+        Action::RepeatRun(name, request) => ApiRequest::RepeatRun { via, name, request },
     }
 }

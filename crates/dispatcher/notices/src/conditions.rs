@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clock::Instant;
-use proto::message::without_output;
 use proto::notify::{Condition, Event, Notice, Route};
 use proto::task::TaskState;
 use task_engine::{Control, Engine, Now, span};
 use task_store::{Owner, Tally};
 
 use crate::Notices;
+use crate::common_errors::CommonErrors;
 use crate::routing::new_notice;
 
 /// The name prefix of the condition entries.
@@ -86,6 +86,7 @@ struct Window {
     since: Option<Instant>,
     failed: u64,
     succeeded: u64,
+    errors: CommonErrors,
 }
 
 impl Tracker {
@@ -122,14 +123,7 @@ impl Tracker {
 
     /// Returns the reason of a notice if the kind has begun to fail or has recovered. A kind without attempts does neither.
     /// If `is_crowded`, a kind with few attempts is not tracked beyond its period, so that it cannot displace a busy one.
-    fn check_attempts(
-        &mut self,
-        engine: &Engine,
-        now: Now,
-        kind: &str,
-        after: Duration,
-        is_crowded: bool,
-    ) -> Option<String> {
+    fn check_attempts(&mut self, now: Now, after: Duration, is_crowded: bool) -> Option<String> {
         let idle_max = if is_crowded && self.reported == 0 { after } else { IDLE_MAX };
         let window = self.window.get_or_insert_default();
         let period = now.at.since(*window.since.get_or_insert(now.at));
@@ -137,13 +131,12 @@ impl Tracker {
         if period < if all < ATTEMPTS_MIN { idle_max } else { after } {
             return None;
         }
-        self.window = None;
+        let errors = self.window.take()?.errors;
         let is_failing = all >= ATTEMPTS_MIN && failed > all / if self.reported > 0 { 4 } else { 2 };
         self.observe(now.at, is_failing.into(), Duration::ZERO, Duration::ZERO).then(|| {
             let rate = format!("{failed} of {all} attempts failed in {}", span(period));
-            let largest = engine.db().failures(Some(kind)).groups.into_iter().next();
-            match largest.and_then(|group| is_failing.then_some(group.error)) {
-                Some(error) => format!("{rate}; most common error: {}", without_output(&error)),
+            match errors.most_common().filter(|_| is_failing) {
+                Some(error) => format!("{rate}; most common error: {error}"),
                 None => rate,
             }
         })
@@ -235,6 +228,10 @@ impl Notices {
                 if let Some(window) = tracker.map(|tracker| tracker.window.get_or_insert_default()) {
                     window.failed += failed;
                     window.succeeded += succeeded;
+                    for (error, count) in tally.errors.get(kind).filter(|_| failed > 0).into_iter().flatten()
+                    {
+                        window.errors.add(error, *count);
+                    }
                 }
             }
         }
@@ -261,7 +258,7 @@ impl Notices {
         self.conditions.trackers.retain(|key, tracker| {
             let reason = key.threshold(&self.routes).and_then(|after| match key.condition {
                 Condition::Backlog => tracker.check_backlog(engine, now, &key.kind, after),
-                Condition::Failing => tracker.check_attempts(engine, now, &key.kind, after, is_crowded),
+                Condition::Failing => tracker.check_attempts(now, after, is_crowded),
                 Condition::Degraded => None,
             });
             changes.extend(reason.map(|reason| (key.clone(), tracker.reported, reason)));

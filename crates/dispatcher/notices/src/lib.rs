@@ -8,6 +8,7 @@
 //! **Invariant:** a notice is written before the change that it reports. If only the notice survives, the next leader reports the
 //! event again, so each event is reported at least once.
 
+mod common_errors;
 mod conditions;
 mod deadlines;
 mod events;

@@ -215,19 +215,8 @@ impl Schedules {
         room: &mut u64,
     ) -> Response {
         let schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?;
-        if let Some(task) = engine.db().get(id) {
-            let ours = task.spec.origin.as_ref().is_some_and(|origin| origin.schedule == *name);
-            if ours {
-                return self.done(engine, now, name, false, Some(id));
-            }
-            return Err(invalid("the task ID is already in use; use a random ID"));
-        }
-        if engine.db().state_of(id).is_some() {
-            // A repeated request whose task has been purged since.
+        if was_created(engine, name, id)? {
             return self.done(engine, now, name, false, Some(id));
-        }
-        if engine.db().is_reserved(id) {
-            return Err(invalid("the task ID is reserved; use a random ID"));
         }
         check_manual_start(engine, schedule)?;
         let spec = tick_spec(schedule, now.wall_ms, true);
@@ -239,7 +228,7 @@ impl Schedules {
         self.done(engine, now, name, true, Some(id))
     }
 
-    fn done(
+    pub(crate) fn done(
         &self,
         engine: &Engine,
         now: Now,
@@ -248,6 +237,21 @@ impl Schedules {
         task: Option<TaskId>,
     ) -> Response {
         Ok(ScheduleDone { changed, schedule: Box::new(self.schedule_view(engine, now, name)?), task })
+    }
+}
+
+/// Returns true if an earlier request has already created the schedule's task with this ID.
+///
+/// # Errors
+/// The ID is not available to the schedule.
+pub(crate) fn was_created(engine: &Engine, name: &ScheduleName, id: TaskId) -> Result<bool, ApiError> {
+    match engine.db().get(id) {
+        Some(task) if task.spec.origin.as_ref().is_some_and(|origin| origin.schedule == *name) => Ok(true),
+        Some(_) => Err(invalid("the task ID is already in use; use a random ID")),
+        // The task has been purged since.
+        None if engine.db().state_of(id).is_some() => Ok(true),
+        None if engine.db().is_reserved(id) => Err(invalid("the task ID is reserved; use a random ID")),
+        None => Ok(false),
     }
 }
 

@@ -22,6 +22,7 @@ use text::count;
 
 use super::Core;
 use super::cancellation::Selection;
+use super::outdated::Samples;
 
 /// Number of tasks that one slice changes. A slice blocks the leader for a few milliseconds.
 const SLICE: usize = 1_000;
@@ -54,6 +55,8 @@ pub(crate) struct Bulk {
     joined: u64,
     /// The first matching runs of jobs in a retry.
     runs: Vec<TaskId>,
+    /// The runs whose definitions a retry compares with the current ones.
+    samples: Samples,
     /// The counted tasks whose cancellation can affect others.
     selection: Selection,
     done: BulkDone,
@@ -121,6 +124,7 @@ impl Bulk {
             dependents_from: u64::MAX,
             joined: 0,
             runs: Vec::new(),
+            samples: Samples::default(),
             selection: Selection::default(),
             done,
         }
@@ -251,6 +255,9 @@ impl Core {
         // A search of the history would skip the unfinished tasks of a failure group.
         let filter = ListFilter { history: false, ..bulk.order.filter.clone() };
         let selected = bulk.selected.as_mut().map(|ids| ids.split_off(ids.len().saturating_sub(SLICE)));
+        let retries = bulk.order.action == BulkAction::Retry
+            && bulk.scope.as_ref().is_none_or(|scope| scope.acknowledge.is_none());
+        let mut samples = std::mem::take(&mut bulk.samples);
         let visit = |task: &Task| {
             if !bulk.matches(self.db(), task) {
                 let is_member =
@@ -268,6 +275,9 @@ impl Core {
                 if bulk.order.action == BulkAction::Retry && runs.len() <= CHECKED_RUNS_MAX {
                     runs.extend(task.spec.rules().job.as_ref().map(|_| task.id()));
                 }
+                if retries {
+                    samples.add(task);
+                }
                 if keeps {
                     found.insert(task.order(), task.id());
                 } else if predicts {
@@ -284,12 +294,14 @@ impl Core {
         };
         (bulk.found, bulk.done.matched, bulk.joined) = (found, matched, joined);
         (bulk.selection, bulk.runs) = (selection, runs);
+        bulk.samples = samples;
         omit(&mut bulk.done, reason::STEP, steps);
         if next.is_some() || bulk.selected.as_ref().is_some_and(|ids| !ids.is_empty()) {
             bulk.stage = Stage::Search(next);
             return None;
         }
         bulk.done.warnings.extend(self.rollback_warning(&bulk.runs));
+        bulk.done.warnings.extend(self.outdated_warnings(&bulk.samples));
         let Some(expect) = bulk.order.expect else {
             return Some(Ok(BulkDone {
                 effects: self.cancellation_effects(&bulk.selection),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use notices::Notices;
 use proto::api::ApiError;
-use proto::backfill::{BackfillPlan, BackfillRequest};
+use proto::backfill::{BackfillPlan, BackfillRequest, Repetition};
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::{CertificateExpiry, DeliveryError, TargetState};
@@ -109,6 +109,21 @@ impl Core {
             authorize::backfill(permit, name, request, &stored.spec.task)?;
         }
         self.schedules.backfill(&mut self.engine.control(), now, name, request, range, room)
+    }
+
+    /// Runs a schedule's current definition for the time of an earlier run, if `permit` covers the schedule.
+    pub(crate) fn repeat_run(
+        &mut self,
+        now: Now,
+        permit: Option<&Permit>,
+        name: &ScheduleName,
+        request: Repetition,
+        room: &mut u64,
+    ) -> Result<ScheduleDone, ApiError> {
+        if let Some((permit, stored)) = permit.zip(self.db().schedule(name)) {
+            authorize::repeat_run(permit, name, &stored.spec.task)?;
+        }
+        self.schedules.repeat_run(&mut self.engine.control(), now, name, request, room)
     }
 
     pub(crate) fn schedule_view(&self, now: Now, name: &ScheduleName) -> Result<ScheduleView, ApiError> {

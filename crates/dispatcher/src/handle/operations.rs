@@ -2,7 +2,7 @@
 
 use proto::NodeId;
 use proto::api::ApiError;
-use proto::backfill::{BackfillPlan, BackfillRequest, NewBackfill};
+use proto::backfill::{BackfillPlan, BackfillRequest, NewBackfill, Repetition};
 use proto::config::Workload;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
@@ -52,6 +52,22 @@ impl Handle {
         let permit = self.permit.clone();
         self.change(move |driver, now| {
             driver.with_room(|core, room| core.backfill(now, permit.as_deref(), &name, &request, range, room))
+        })
+        .await
+    }
+
+    /// Runs a schedule's current definition for the time of an earlier run. Returns once the task is stored.
+    ///
+    /// # Errors
+    /// The request is invalid, or this node is not the leader. It can safely be sent again.
+    pub async fn repeat_run(
+        &self,
+        name: ScheduleName,
+        request: Repetition,
+    ) -> Result<ScheduleDone, ApiError> {
+        let permit = self.permit.clone();
+        self.change(move |driver, now| {
+            driver.with_room(|core, room| core.repeat_run(now, permit.as_deref(), &name, request, room))
         })
         .await
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::message::without_output;
 use proto::schedule::{ScheduleName, TickCounts};
 use proto::task::{AttemptEnd, TaskState};
 
@@ -17,6 +18,8 @@ pub struct Tally {
     pub ended: BTreeMap<String, BTreeMap<TaskState, u64>>,
     /// Number of failed or lost attempts that count against the retries of their tasks, by kind.
     pub failed_attempts: BTreeMap<String, u64>,
+    /// Number of these attempts by kind and by the pattern of their error, which includes no output.
+    pub errors: BTreeMap<String, BTreeMap<String, u64>>,
     /// Durations of the attempts that workers have finished, by kind.
     pub worker_attempts: BTreeMap<String, Vec<Duration>>,
     /// Results of ticks, for each schedule that had any.
@@ -72,6 +75,13 @@ impl Tally {
                 ticks.failed += 1;
             }
         }
+    }
+
+    pub(crate) fn count_failed_attempt(&mut self, task: &Task) {
+        let kind = &task.spec.kind;
+        let error = without_output(&task.error_pattern()).to_string();
+        *self.failed_attempts.entry(kind.clone()).or_default() += 1;
+        *self.errors.entry(kind.clone()).or_default().entry(error).or_default() += 1;
     }
 
     /// Records the duration of a worker task's attempt if it has finished. That of a lost or declined attempt is unknown.
@@ -137,6 +147,7 @@ mod tests {
         let expected = Tally {
             accepted: 4,
             failed_attempts: BTreeMap::new(),
+            errors: BTreeMap::new(),
             worker_attempts: BTreeMap::new(),
             ended: [("noop".to_owned(), [(Succeeded, 1), (Failed, 2), (Cancelled, 1)].into())].into(),
             ticks: [(name, TickTally { succeeded: 1, failed: 1, overlapped: 1, missed: 2 })].into(),

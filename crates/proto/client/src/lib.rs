@@ -50,7 +50,7 @@ pub use archive::ArchiveCalls;
 pub use command::Command;
 pub use handle::{Handle, ResultError, SubmitError};
 pub use jobs::JobCalls;
-pub use schedules::{Schedule, backfill, draw_schedule_id};
+pub use schedules::{Schedule, backfill, draw_schedule_id, repeat_run};
 pub use submit::draw_id;
 pub use task::{PayloadError, Task};
 

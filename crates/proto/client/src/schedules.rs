@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::ScheduleId;
 use proto::api::call;
-use proto::backfill::{BackfillPlan, BackfillRequest};
+use proto::backfill::{BackfillPlan, BackfillRequest, Repetition};
 use proto::schedule::{
     Misfire, Overlap, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView,
 };
@@ -133,6 +133,18 @@ pub async fn backfill(
     request: BackfillRequest,
 ) -> Result<BackfillPlan, CallError> {
     client.call(TimeLimits::short(), Repeat::Yes, call::backfill(name, request)).await
+}
+
+/// Runs a schedule's current definition for the time of one of its runs.
+///
+/// # Errors
+/// Returns an error if the cluster is below feature level 7. See [`CallError`] for other errors.
+pub async fn repeat_run(
+    client: &Client,
+    name: ScheduleName,
+    request: Repetition,
+) -> Result<ScheduleDone, CallError> {
+    client.call(TimeLimits::short(), Repeat::Yes, call::repeat_run(name, Box::new(request))).await
 }
 
 /// Returns a new random schedule ID.

@@ -120,6 +120,13 @@ pub(super) fn backfill(
     Some(on([name]).detail(detail))
 }
 
+pub(super) fn repeat_run(
+    name: &crate::schedule::ScheduleName,
+    request: &crate::backfill::Repetition,
+) -> Description {
+    on([name]).and([&request.task]).detail(format!("repeat run {:.32}", request.run))
+}
+
 pub(super) fn vip_order(order: &VipOrder) -> Description {
     match order {
         VipOrder::Move { service, to: None } => on([service]).detail("move".to_owned()),

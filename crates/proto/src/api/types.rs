@@ -136,6 +136,23 @@ pub struct Why {
     /// zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancelled_dependents: Option<u64>,
+    /// Set if a retry of the task, or of its run, would use a definition that has since changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outdated: Option<Outdated>,
+}
+
+/// A change to the schedule or the job of an unsuccessful run. A retry does not use that change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Outdated {
+    /// A sentence that names the changed schedule or job.
+    pub reason: String,
+    /// The command that runs the current definition instead.
+    pub remedy: String,
+    /// The schedule that can repeat the run with its current definition. Not set if only the job can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<crate::schedule::ScheduleName>,
 }
 
 /// An error returned by a node.

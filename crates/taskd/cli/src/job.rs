@@ -50,7 +50,15 @@ pub(super) async fn main(client: &Client, output: Output, command: &JobCommand) 
 
 async fn start(client: &Client, output: Output, args: &RunArgs) -> Result<Exit, Failure> {
     let repeated = match &args.again {
-        Some(run) => Some(client.run(run, RunQuery::default()).await?),
+        Some(run) => {
+            let mut run = client.run(run, RunQuery::default()).await?;
+            // The job may have lost parameters since. If it cannot be read, the submission reports why.
+            let job = client.jobs(Some(args.job.clone())).await.ok().and_then(|mut list| list.jobs.pop());
+            if let Some(job) = job {
+                run.params.retain(|name, _| job.params.iter().any(|param| param.name == *name));
+            }
+            Some(run)
+        }
         None => None,
     };
     let spec = spec(args, repeated.as_ref()).map_err(|message| Failure::new(Exit::Usage, message))?;

@@ -15,10 +15,16 @@ use crate::output;
 /// The time in which a user can read the warning and interrupt the command.
 const PAUSE: Duration = Duration::from_secs(15);
 
-/// Warns about a retry without options. It uses the task's hint, because only operators can request a plan.
+/// Warns about a retry without options, also if it keeps an old definition. It uses the task's explanation,
+/// because only operators can request a plan.
 pub(super) async fn announce_retry(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
     let hint = match client.why(id).await {
-        Ok(why) => why.remedy.filter(|hint| names_kept_steps(hint)),
+        Ok(why) => {
+            if let Some(outdated) = &why.outdated {
+                output::eprint_line(&crate::outdated::warning(outdated));
+            }
+            why.remedy.filter(|hint| names_kept_steps(hint))
+        }
         // The retry has a more specific error, or needs no permission to read the task.
         Err(CallError::Api(error)) if error.kind != ApiErrorKind::NoLeader => None,
         Err(error) => return Err(error.into()),

@@ -38,6 +38,13 @@ pub(super) async fn retry(
         crate::kept_steps::resume(client, id, options, args.tasks.many.yes || output.is_json()).await?;
     output.either(|| json(&plan), || describe(&plan))?;
     if !output.is_json() {
+        if plan.outdated {
+            output::eprint_line(&format!(
+                "warning: the job has changed, but a retry keeps the old definition\n\
+                 hint: to use the current definition, run taskd job resume --current-definition {}",
+                plan.run
+            ));
+        }
         if let Some(risk) = &plan.risk {
             output::eprint_line(&format!("warning: {}; the retry undoes none of this", output::clean(risk)));
         }

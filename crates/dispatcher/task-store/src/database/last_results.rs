@@ -2,6 +2,9 @@
 //!
 //! Failures are retained longer than successes, so the retained runs alone would misrepresent a job. A purge therefore stores a summary
 //! of each run that is still among the latest. Entries precede tombstones in the log, so a new leader finds the run or its summary.
+//!
+//! **Invariant:** only regular runs are results of a schedule. A repetition of its latest run becomes regular
+//! in the change that records its success, so notices, metrics, retention and the archive need no rule for it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,13 +17,19 @@ use proto::task::TaskState;
 
 use super::Database;
 use super::finished::End;
-use crate::record::{Owner, Task};
+use crate::record::{Charge, Owner, Task};
 
 /// Number of runs that a job lists.
 const JOB_RUNS_MAX: usize = 10;
 
 /// Maximum length of the detail in a stored summary, in bytes, so that the summary is smaller than the record that it replaces.
 const DETAIL_BYTES_MAX: usize = 80;
+
+/// Number of a schedule's results among which the latest tick is searched. Retries can finish out of order.
+const RESULTS_SEARCHED_MAX: usize = 100;
+
+/// The entry of a run that a client has submitted as a repetition, if it has the parameters of its schedule.
+const SAME_PARAMS: &str = "same-params";
 
 /// A run of a job, with its position in the order of submission.
 type JobRun = (u64, RunSummary);
@@ -79,6 +88,35 @@ impl Database {
         let purged =
             || self.purged_schedule_runs(name).iter().find(|it| it.0.task == id).map(|it| it.0.state);
         self.get(id).map(Task::state).or_else(purged)
+    }
+
+    /// Records that a run which [repeats](proto::task::Rules::repeats) another has unchanged parameters.
+    pub fn note_same_params(&mut self, id: TaskId) {
+        self.put_entry(Owner::Task(id), SAME_PARAMS, &());
+        self.charge(id);
+    }
+
+    /// Returns false if a client has submitted the run with parameters that its schedule has not given it.
+    pub fn has_schedule_params(&self, run: &Task) -> bool {
+        run.spec.rules().repeats.is_none() || self.has_entry(Owner::Task(run.id), SAME_PARAMS)
+    }
+
+    /// Makes a successful backfill or repetition a regular run, if it repeats the latest run of its schedule.
+    /// Call this after the task has left the indices of unfinished tasks, and before it enters the others.
+    pub(super) fn adopt_repetition(&mut self, id: TaskId) {
+        let run = self.get(id).filter(|run| self.has_schedule_params(run));
+        let Some(origin) = run.and_then(|run| run.spec.origin.as_deref()) else { return };
+        let results = self.schedule_results(&origin.schedule).take(RESULTS_SEARCHED_MAX);
+        let results = results.chain(self.purged_schedule_runs(&origin.schedule));
+        if results.map(|(run, _)| run.tick_ms).max() != Some(origin.tick_ms) {
+            return;
+        }
+        let Some(run) = self.tasks.get_mut(id.as_u128()) else { return };
+        // Backfills have an account of their own.
+        let charge = run.charge;
+        self.accounts.set(run, Charge::default());
+        run.spec.origin.iter_mut().for_each(|origin| origin.backfill = false);
+        self.accounts.set(run, charge);
     }
 
     /// Deletes the summaries that a failed leader has left for removed jobs and schedules, and orders new tasks after the others.

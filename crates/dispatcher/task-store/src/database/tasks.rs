@@ -131,6 +131,14 @@ impl Database {
             }
             self.by_state.entry(task.state()).or_default().insert(task.order, id);
         }
+        let task =
+            if task.finished_ms != finished && task.state() == TaskState::Succeeded && task.is_backfill() {
+                self.adopt_repetition(id);
+                let Some(task) = self.tasks.get_mut(id.as_u128()) else { return };
+                task
+            } else {
+                task
+            };
         if task.finished_ms != finished {
             self.last_results.moved(task, finished, task.finished_ms);
             if let Some(at) = finished {
@@ -154,7 +162,7 @@ impl Database {
         self.unused_payloads.update(task);
         self.references.update(task);
         if task.unsuccessful_attempts() > unsuccessful {
-            *self.tally.failed_attempts.entry(task.spec.kind.clone()).or_default() += 1;
+            self.tally.count_failed_attempt(task);
         }
         if task.run.is_some()
             && !task.has_leftover_setup()

@@ -91,8 +91,8 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
         proto::cause::of_task_with_output(&run.task).map(|cause| format!(": {}", output::clean(&cause)));
     output::eprint_line(&format!("\ntaskd: run {id} {state}{}", reason.unwrap_or_default()));
     // The outcome is already known, so an error here only suppresses the hint.
-    if let Some(hint) = client.why(&id.to_string()).await.ok().and_then(|why| why.remedy) {
-        output::eprint_line(&format!("hint: {}", output::clean(&hint)));
+    if let Ok(why) = client.why(&id.to_string()).await {
+        crate::outdated::advice(&why).iter().for_each(|line| output::eprint_line(line));
     }
     exit
 }

@@ -256,7 +256,7 @@ fn kind_of(request: &ApiRequest) -> Result<CallKind, ApiError> {
 
 pub(super) const fn kind_of_action(action: &Action) -> CallKind {
     match action {
-        Action::ScheduleOrder(_) | Action::Backfill(..) => CallKind::Schedule,
+        Action::ScheduleOrder(_) | Action::Backfill(..) | Action::RepeatRun(..) => CallKind::Schedule,
         _ => CallKind::Write,
     }
 }

@@ -61,7 +61,8 @@ impl ApiServer {
             Action::Retry(_)
             | Action::RetryIgnoringDependencies(_, false)
             | Action::ScheduleOrder(_)
-            | Action::Backfill(..) => Ok(()),
+            | Action::Backfill(..)
+            | Action::RepeatRun(..) => Ok(()),
         }
     }
 

@@ -221,6 +221,7 @@ impl Fake {
             remedy,
             cause: None,
             cancelled_dependents: None,
+            outdated: None,
         })
     }
 

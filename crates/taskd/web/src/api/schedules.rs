@@ -2,7 +2,7 @@
 
 use client::{draw_id, draw_schedule_id};
 use proto::api::call;
-use proto::backfill::{BackfillRequest, NewBackfill};
+use proto::backfill::{BackfillRequest, NewBackfill, Repetition};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, ScheduleView};
 use proto::{ScheduleId, TaskId};
 use serde::{Deserialize, Serialize};
@@ -157,6 +157,9 @@ async fn call_schedule(caller: &Caller, order: ScheduleOrder) -> ApiResult<Sched
 struct Trigger {
     /// Client-generated ID for the new task: 32 hexadecimal digits. Makes the request safe to retry.
     task: Option<TaskId>,
+    /// ID of an earlier run of the schedule. The new task has its scheduled time, uses the current
+    /// definition, and follows the overlap policy.
+    repeats: Option<TaskId>,
 }
 
 /// Result of triggering a schedule.
@@ -180,10 +183,16 @@ struct Triggered {
 async fn trigger(
     caller: Caller,
     Named(name): Named<ScheduleName>,
-    Body(Trigger { task }): Body<Trigger>,
+    Body(Trigger { task, repeats }): Body<Trigger>,
 ) -> ApiResult<JsonResponse> {
     let task = task.unwrap_or_else(draw_id);
-    let done = call_schedule(&caller, ScheduleOrder::Trigger { name, task }).await?;
+    let done = match repeats {
+        Some(run) => {
+            let request = Box::new(Repetition { run: run.to_string(), task, original: None });
+            caller.call(WRITE_WITHIN, call::repeat_run(name, request)).await?
+        }
+        None => call_schedule(&caller, ScheduleOrder::Trigger { name, task }).await?,
+    };
     Ok(JsonResponse::new(&Triggered { task: done.task.unwrap_or(task), schedule: done.schedule }))
 }
 

@@ -110,6 +110,22 @@ fn an_old_backlog_is_reported_once_across_leaders_and_revisions() {
 }
 
 #[test]
+fn the_most_common_error_is_that_of_the_reported_period() {
+    let mut leader = Leader::new(subscribed(Route { failing_after_ms: Some(2_000), ..Route::default() }));
+    for (codes, expected) in [
+        (&[3; 20][..], "most common error: exit 3"),
+        (&[0; 5], "0 of 5 attempts failed"),
+        (&[3, 4, 4, 4, 5], "most common error: exit 4"),
+    ] {
+        codes.iter().for_each(|code| run(&mut leader, *code));
+        leader.pass(5_000);
+        let reason = reason(&mut leader);
+        assert!(reason.contains(expected), "{reason}");
+        deliver(&mut leader);
+    }
+}
+
+#[test]
 fn a_failing_kind_recovers_only_when_it_mostly_succeeds() {
     let mut leader = Leader::new(subscribed(Route { failing_after_ms: Some(2_000), ..Route::default() }));
     for (failed, succeeded, expected) in [

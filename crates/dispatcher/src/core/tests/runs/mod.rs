@@ -14,6 +14,7 @@ mod nodes;
 mod notices;
 mod prefixes;
 mod renames;
+mod repairs;
 mod views;
 mod workspaces;
 

@@ -107,6 +107,7 @@ impl History {
             remedy: None,
             cause: None,
             cancelled_dependents: None,
+            outdated: None,
         })
     }
 

@@ -1,0 +1,59 @@
+//! Repairing a run after its schedule or job has been corrected.
+
+use super::runs::{apply, succeeds};
+use crate::support::{Cluster, lines};
+
+/// Returns the arguments of the command that `text` offers for the current definition.
+fn offered(text: &str) -> Vec<&str> {
+    let command =
+        text.lines().find_map(|line| line.strip_prefix("hint: to use the current definition, run taskd "));
+    command.unwrap_or_else(|| panic!("no hint in: {text}")).split(' ').collect()
+}
+
+#[tokio::test]
+async fn a_retry_reports_the_change_and_the_offered_command_runs_the_current_definition() {
+    let cluster = Cluster::start(1).await;
+    let dir = cluster.dir.path();
+    let config = |script: &str, params: &str| {
+        let command = format!("cwd = {dir:?}, command = ['sh', '-c', '{script}']");
+        format!(
+            "schedule.plain = {{ cron = '@yearly', tz = 'Asia/Tokyo', overlap = 'forbid', {command} }}\n\
+             schedule.piped = {{ cron = '@yearly', job = 'etl' }}\n\
+             [job.etl]\n{params}\nstep.load = {{ {command} }}"
+        )
+    };
+    let record = "echo $TASKD_TICK $TASKD_LOCAL_TIME >>ran-$TASKD_SCHEDULE";
+    apply(&cluster, &config(&format!("{record}; false"), "params.dropped = 'x'")).await;
+    let mut runs = Vec::new();
+    for start in [["schedule", "trigger", "plain"], ["schedule", "trigger", "piped"], ["job", "run", "etl"]] {
+        let run = succeeds(&cluster, &start).await.stdout.trim().to_owned();
+        cluster.cli(&["task", "wait", &run]).await;
+        assert!(!succeeds(&cluster, &["task", "why", &run]).await.stdout.contains("changed"));
+        runs.push(run);
+    }
+    apply(&cluster, &config(record, "")).await;
+
+    let bulk = succeeds(&cluster, &["task", "retry", "--state", "failed", "--dry-run"]).await.stdout;
+    assert!(bulk.contains("schedule plain has changed") && bulk.contains("job etl has changed"), "{bulk}");
+    cluster
+        .cli(&["schedule", "trigger", "piped", "--again", &runs[0]])
+        .await
+        .refused(2, &["is not a run of"]);
+    for (run, schedule) in runs.iter().zip(["plain", "piped", ""]) {
+        let why = succeeds(&cluster, &["task", "why", run]).await.stdout;
+        assert_eq!(offered(&succeeds(&cluster, &["task", "show", run]).await.stdout), offered(&why));
+        assert_eq!(offered(&succeeds(&cluster, &["task", "retry", run]).await.stderr), offered(&why));
+        assert_ne!(cluster.cli(&["task", "wait", run]).await.code, 0);
+
+        let repetition = succeeds(&cluster, &offered(&why)).await.stdout.trim().to_owned();
+        succeeds(&cluster, &["task", "wait", &repetition]).await;
+        let times = lines(&dir.join(format!("ran-{schedule}")));
+        assert_eq!(times, [&*times[0]; 3], "{schedule}");
+        if !schedule.is_empty() {
+            let shown = succeeds(&cluster, &["schedule", "show", schedule]).await.stdout;
+            assert!(shown.contains(&format!("task {repetition} (succeeded)")), "{shown}");
+        }
+    }
+    let audit = succeeds(&cluster, &["audit"]).await.stdout;
+    assert!(audit.contains(&format!("repeat run {}", &runs[0][..8])), "{audit}");
+}
