@@ -53,6 +53,10 @@ export const keptStepsWarning = (hint) =>
  * @type {(warning: string) => boolean} */
 export const isRollbackWarning = (warning) => /\ba rollback\b/.test(warning);
 
+/** Returns true if a warning of a bulk retry concerns a changed schedule or job.
+ * @type {(warning: string) => boolean} */
+export const isChangeWarning = (warning) => warning.includes("a retry keeps the old definition");
+
 /** Returns true if a hint is a command, and not a sentence.
  * @type {(hint: string) => boolean} */
 export const isCommand = (hint) => hint.startsWith("taskd ");

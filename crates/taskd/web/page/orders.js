@@ -345,7 +345,9 @@ export const orders = {
   repeatRun: (id) => attempt(() => repeatRun(id, s.task.why.outdated.schedule)),
   runAgain(job) {
     const { id, spec } = s.task.view;
-    s.draft = { job, params: s.run?.params ?? {}, repeats: spec.origin && { id, tick_ms: spec.origin.tick_ms } };
+    // A manual run has no tick, but its repair is for the same date.
+    const keepsTime = spec.origin || (spec.nominal && s.task.why.outdated);
+    s.draft = { job, params: s.run?.params ?? {}, repeats: keepsTime && { id, tick_ms: spec.origin?.tick_ms } };
     location.hash = toJob(job);
   },
   resume: () => attempt(async () => {

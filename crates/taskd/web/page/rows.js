@@ -42,6 +42,7 @@ const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finishe
   isGate: Boolean(spec.rules?.step?.gate),
   owner: spec.owner,
   job: spec.rules?.job,
+  schedule: spec.origin?.schedule,
   after: spec.rules?.after ?? [],
   acknowledged: Boolean(acknowledged),
   node: attempts.at(-1)?.node,

@@ -187,7 +187,7 @@ interface Match {
 /** A scheduled run that a new run repeats. */
 interface RepeatedRun {
   id: string;
-  tick_ms: number;
+  tick_ms?: number;
 }
 
 /** The state of a job's run form. `id` is the task ID under which `values` were last submitted. */
