@@ -105,7 +105,6 @@ impl Core {
         }
         let notes = self.engine.start_conditions().rename_notes(self.db(), self.engine.jobs(), workload);
         examined.notes.extend(notes);
-        examined.notes.extend(unrunnable::warnings(self.engine.fleet(), workload));
         examined.rejections.extend(self.too_many(workload));
         for kind in workload.quotas.keys() {
             if let Some(kinds) = self.engine.fleet().kinds_without(kind) {
@@ -119,6 +118,8 @@ impl Core {
         let names = manual.chain(workload.schedules.keys()).map(|name| name.as_str()).collect();
         let jobs = workload.jobs.keys().map(|name| name.as_str()).collect();
         examined.notes.extend(notices::unmatched(&workload.routes, names, jobs));
+        // These come last, because one absent node can cause more notes than a response holds.
+        examined.notes.extend(unrunnable::warnings(self.engine.fleet(), workload));
         let wanted = |name: &ScheduleName| workload.schedules.contains_key(name);
         let schedules = self.db().schedules_after(None);
         let schedules = schedules.filter(|schedule| schedule.configured || wanted(schedule.name()));
