@@ -3,7 +3,8 @@
 mod deny;
 mod features;
 mod files;
-mod linted;
+mod libraries;
+pub(crate) mod linted;
 mod prose;
 mod scripts;
 mod shell_scripts;
@@ -19,7 +20,7 @@ use tooling::released;
 
 use crate::shell;
 use crate::workspace::Workspace;
-use crate::{depgraph, install, suites};
+use crate::{axum_service, depgraph, install, suites};
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -47,6 +48,8 @@ enum Step {
     Prose,
     /// Each Cargo.lock matches its manifests
     Lock,
+    /// An application that embeds a node can also use sqlx, SeaORM, Diesel or rusqlite
+    Libraries,
     /// A plain `cargo build` has no fault injection
     Failpoints,
     /// `cargo xtask run` and both tiers of tests select the same features, and so share their build
@@ -70,6 +73,8 @@ enum Step {
     Product,
     /// Changed Rust programs of `bench peers` pass clippy; only when named, or with --all
     Peers,
+    /// examples/axum-service passes clippy and its unit tests; only when named, or with --all
+    Example,
     /// The docs of every crate build without a warning; only when named, or with --all
     Docs,
     /// mdBook builds the manual into target/book; only when named, or with --all
@@ -160,6 +165,7 @@ fn run_step(workspace: &Workspace, step: Step, options: &Options) -> Verdict {
         Step::Graph => depgraph::check(workspace, options.bless).map(passed),
         Step::Prose => prose::run(workspace).map(passed),
         Step::Lock => lock_file(workspace).map(passed),
+        Step::Libraries => libraries::run(workspace).map(passed),
         Step::Clippy => clippy(workspace).map(passed),
         Step::Failpoints => has_no_failpoints(workspace).map(passed),
         Step::Features => features::run(workspace).map(passed),
@@ -167,6 +173,7 @@ fn run_step(workspace: &Workspace, step: Step, options: &Options) -> Verdict {
             ["taskd", "taskd-worker"].iter().try_for_each(|package| alone(workspace, package)).map(passed)
         }
         Step::Peers => peers(workspace, options.all),
+        Step::Example => axum_service::check(workspace).map(passed),
         Step::Docs => docs(workspace).map(passed),
         Step::Book => book(workspace).map(passed),
         Step::Alone => {
@@ -200,7 +207,9 @@ fn cargo(workspace: &Workspace, args: &[&str]) -> Result<()> {
 
 fn format(workspace: &Workspace) -> Result<()> {
     cargo(workspace, &["fmt", "--all", "--check"])?;
-    cargo(workspace, &["fmt", "--check", FUZZ])
+    [FUZZ, axum_service::MANIFEST]
+        .iter()
+        .try_for_each(|manifest| cargo(workspace, &["fmt", "--check", manifest]))
 }
 
 /// Lints the Rust programs of `bench peers`. Their dependencies take minutes to compile, so only `--all`
@@ -219,7 +228,7 @@ fn peers(workspace: &Workspace, always: bool) -> Result<Outcome> {
 
 /// Fails when a lock file lags behind its manifests, which a fresh clone would only notice much later.
 fn lock_file(workspace: &Workspace) -> Result<()> {
-    for manifest in ["--manifest-path=Cargo.toml", PEERS, FUZZ] {
+    for manifest in ["--manifest-path=Cargo.toml", PEERS, FUZZ, axum_service::MANIFEST] {
         let output = workspace.cargo(&["update", "--workspace", "--locked", manifest]).output()?;
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);

@@ -12,6 +12,7 @@ use tooling::released::RELEASES;
 use tooling::workspace::Profile;
 use tooling::{install, shell, workspace};
 
+mod axum_service;
 mod check;
 mod depgraph;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::process::Command;
 const COMPILER: &str = "RUSTC_WORKSPACE_WRAPPER";
 
 /// Returns whether `cargo build --all-targets` lints, and fails for every warning.
-pub(super) fn while_building() -> bool {
+pub(crate) fn while_building() -> bool {
     std::env::var_os(COMPILER).is_some_and(|path| Path::new(&path).ends_with(".ci/compile"))
 }
 

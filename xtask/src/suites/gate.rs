@@ -6,7 +6,7 @@ use super::list::{ALONE, BACKGROUND, Suite, suite};
 /// The steps mostly wait, and a compiler of the lowest priority uses the CPU time that they leave.
 #[rustfmt::skip]
 pub(super) const GATE: &[Suite] = &[
-    suite("gate-builds", 8, BACKGROUND, Own, "check public-api product peers",
+    suite("gate-builds", 8, BACKGROUND, Own, "check public-api product peers example",
         "The public API, and the builds with other features than the tests"),
     suite("gate-ordinary", 3, 100, Own, "faults --dev --parts ordinary --sample",
         "Six routine operations"),

@@ -20,8 +20,8 @@ use super::junit::Report;
 use super::summary::{Outcome, Summary};
 use super::tier::Tier;
 use crate::install::{Unavailable, if_available};
-use crate::shell;
 use crate::workspace::Workspace;
+use crate::{axum_service, shell};
 
 /// The package and binary of the conformance suite's Rust worker.
 pub(super) const RUST_WORKER: &str = "suite-worker";
@@ -52,6 +52,7 @@ pub(super) struct Runner<'a> {
     servers: Variables,
     agents: Variables,
     released: Vec<(String, PathBuf)>,
+    axum_service: Option<PathBuf>,
 }
 
 impl<'a> Runner<'a> {
@@ -62,7 +63,8 @@ impl<'a> Runner<'a> {
         let servers = if tier == Tier::Short { Variables::new() } else { tools::servers(workspace)? };
         let agents = if tier == Tier::Short { Variables::new() } else { tools::agents(workspace)? };
         let released = if tier == Tier::Short { Vec::new() } else { tools::released(workspace)? };
-        Ok(Self { workspace, tier, is_sample, python, typescript, servers, agents, released })
+        let axum_service = (tier != Tier::Short).then(|| axum_service::build(workspace)).transpose()?;
+        Ok(Self { workspace, tier, is_sample, python, typescript, servers, agents, released, axum_service })
     }
 
     /// Runs `first` and then the suites, and prints the output of those that fail. Light suites already
@@ -173,6 +175,7 @@ impl<'a> Runner<'a> {
         command.envs(harness::require_all().then_some((harness::REQUIRE_ALL, "1")));
         command.env("TASKD_BIN", taskd).envs(&self.servers).envs(self.released.iter().cloned());
         command.envs(&self.agents);
+        command.envs(self.axum_service.iter().map(|binary| ("TASKD_AXUM_SERVICE", binary)));
         command.env("TASKD_SUITE_WORKER", self.workspace.target.join("debug").join(RUST_WORKER));
         command.env("TASKD_XTASK", self.workspace.target.join("debug/xtask"));
         Ok(command)
