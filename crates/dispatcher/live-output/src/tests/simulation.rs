@@ -169,9 +169,9 @@ impl Simulation {
 
 /// Runs one history, and returns the number of gaps that its readers have received.
 fn simulate(seed: u64, is_lossy: bool) -> usize {
-    let budget = if is_lossy && seed % 2 == 0 { 5_000 } else { BYTES_MAX };
+    let budget = if is_lossy && seed.is_multiple_of(2) { 5_000 } else { BYTES_MAX };
     let mut world = World::with(budget, false);
-    let is_run = seed % 3 != 0;
+    let is_run = !seed.is_multiple_of(3);
     let root = if is_run { world.workflow(None) } else { world.submit(spec("chat")) };
     let mut simulation = Simulation {
         world,

@@ -23,8 +23,8 @@ async fn the_secret_of_a_connection_file_works_after_its_entry_is_installed() {
     let http = free_addresses(1).remove(0);
     let (dir, address, _, node) = started(|config| {
         config.set_quoted("http.listen", &http);
-        config.set_quoted("http.cert", &path("n1.pem"));
-        config.set_quoted("tls.cert", &path("n1.pem"));
+        config.set_quoted("http.cert", path("n1.pem"));
+        config.set_quoted("tls.cert", path("n1.pem"));
     })
     .await;
     let config = node.config_path().display().to_string();

@@ -1,5 +1,7 @@
 //! A network that answers ARP itself, in which a retried hook moves the address.
 
+#![expect(clippy::unwrap_used, reason = "the helpers of tests may panic")]
+
 use std::fs;
 
 use super::*;

@@ -79,8 +79,7 @@ fn a_stream_covers_children_restarts_cleanups_and_forced_retries() {
     streams.shop.decide(fail(Some("outer")));
     streams.run("undo", "3", Succeeded);
     assert_eq!(streams.read(id), "outer:2 undo:3 failed");
-    let mut options = Resume::default();
-    options.force = true;
+    let options = Resume { force: true, ..Resume::default() };
     streams.shop.resume(id, &options).unwrap();
     streams.shop.decide(run(vec![step("outer")]));
     streams.run("outer", "4", Succeeded);
