@@ -121,7 +121,7 @@ describe("a worker", () => {
     const { start, finish } = await startWorker(t);
     for (const [how, expected] of Object.entries({
       throw: /^last line\nRangeError: thrown\n {4}at [^]*\n$/,
-      uncaught: /^last lineUncaught RangeError: uncaught\n {4}at /,
+      uncaught: /^last line\nUncaught RangeError: uncaught\n {4}at /,
       kill: /^last line\nthe handler process died: killed by SIGKILL\n$/,
     })) {
       start(how, "fail", { isolate: how === "kill" });

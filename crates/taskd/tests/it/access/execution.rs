@@ -49,7 +49,7 @@ const START_NOTHING: &str = "show list why cancel watch schedule schedules outpu
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
     run signal send_message acknowledge notify_targets trends failures adopt_archive set_maintenance maintenance tokens \
     remove_outbox cancel_waiting preview_cancel run_now search exit_maintenance replay upload_value write_value \
-    read_value missing_values";
+    read_value missing_values write_output read_streams";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
