@@ -133,7 +133,7 @@ async fn a_handler_receives_the_nominal_time_of_its_schedule() {
         let _ = sender.try_send(context.nominal_time().cloned());
         async { anyhow::Ok(0) }
     };
-    let (mut node, _) = start(dir.path(), |node| node.handler(report)).await;
+    let (node, _) = start(dir.path(), |node| node.handler(report)).await;
     let mut task = proto::task::TaskSpec::new(Resume::NAME, br#"{"args":[]}"#.to_vec());
     task.rules.get_or_insert_default().worker = true;
     let mut spec = Box::new(proto::schedule::ScheduleSpec::new("* * * * * *", task));
