@@ -34,6 +34,53 @@ pub use ::node::{
 
 /// Typed task kinds, their client and their handlers. These are the items of the crate `taskd-worker`, which
 /// a program without a node should use instead.
+///
+/// # Examples
+/// This program runs a node and a handler, follows a task's stream, and reads a failure.
+///
+/// ```
+/// use serde::{Deserialize, Serialize};
+/// use taskd::worker::{Client, Context, Failure, Kind};
+/// use taskd::{Config, Node};
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct Divide(u32, u32);
+///
+/// impl Kind for Divide {
+///     const NAME: &str = "math.divide";
+///     type Output = u32;
+/// }
+///
+/// async fn divide(context: Context, Divide(a, b): Divide) -> Result<u32, Failure> {
+///     context.write("dividing");
+///     a.checked_div(b).ok_or_else(|| Failure::permanent("division by zero"))
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> anyhow::Result<()> {
+///     let dir = tempfile::tempdir()?;
+///     let mut config = Config::embedded("n1".parse()?);
+///     config.node.data_dir = dir.path().to_owned();
+///     config.node.listen.set_port(0);
+///     config.coordination.embedded_listen.set_port(0);
+///     let node = Node::builder(config).handler(divide).start().await?;
+///     let client = Client::new(node.address())?;
+///
+///     let task = client.enqueue(&Divide(6, 3)).await?;
+///     let mut stream = task.stream(None);
+///     let mut text = String::new();
+///     while let Some(event) = stream.next().await? {
+///         text += &event.text;
+///     }
+///     assert_eq!(text, "dividing");
+///     assert_eq!(task.result().await?, 2);
+///
+///     let error = client.enqueue(&Divide(6, 0)).await?.result().await.unwrap_err();
+///     assert_eq!(error.failed_task().unwrap().message, "division by zero");
+///     assert!(node.stop().await.is_clean());
+///     Ok(())
+/// }
+/// ```
 pub mod worker {
     pub use ::taskd_worker::*;
 }

@@ -120,6 +120,24 @@ impl Client {
     ///
     /// # Errors
     /// See [`enqueue`](Self::enqueue).
+    ///
+    /// # Examples
+    /// ```
+    /// # use worker as taskd_worker;
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # struct Mail { user: u64 }
+    /// # impl taskd_worker::Kind for Mail { const NAME: &str = "app.mail"; type Output = (); }
+    /// use std::time::Duration;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = taskd_worker::Client::for_test();
+    /// let day = Duration::from_secs(86_400);
+    /// client.enqueue_with(&Mail { user: 7 }, |task| task.delay(day).idempotency_key("welcome/7")).await?;
+    /// # assert_eq!(client.submitted::<Mail>()?[0].spec.idempotency_key.as_deref(), Some("welcome/7"));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn enqueue_with<K: Kind>(
         &self,
         request: &K,

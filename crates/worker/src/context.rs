@@ -204,6 +204,29 @@ impl Context {
     ///
     /// # Errors
     /// The value has no JSON form, or that exceeds 4 KiB.
+    ///
+    /// # Examples
+    /// ```
+    /// # use worker as taskd_worker;
+    /// use taskd_worker::{Context, Failure};
+    ///
+    /// fn export(context: &Context, pages: u32) -> Result<(), Failure> {
+    ///     for page in context.last_checkpoint()?.unwrap_or(0)..pages {
+    ///         context.check()?;
+    ///         context.write(&format!("page {page}\n"));
+    ///         context.checkpoint(&(page + 1))?;
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// let context = Context::for_test().with_checkpoint(&2);
+    /// export(&context, 3)?;
+    /// assert_eq!(context.written(), "page 2\n");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn checkpoint<T: Serialize + ?Sized>(&self, checkpoint: &T) -> Result<(), Failure> {
         let json = serde_json::to_string(checkpoint)
             .map_err(|error| Failure::retryable(format!("cannot serialize the checkpoint: {error}")))?;
@@ -252,6 +275,19 @@ impl Context {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop `work`, which should therefore call [`check`](Self::check).
+    ///
+    /// # Examples
+    /// ```
+    /// # use worker as taskd_worker;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let context = taskd_worker::Context::for_test();
+    /// let attempt = context.clone();
+    /// let sum = context.blocking(move || (1..=100).try_fold(0, |sum, n| attempt.check().map(|()| sum + n)));
+    /// assert_eq!(sum.await?, 5050);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let shared = Arc::clone(&self.shared);
         self.scope.blocking(move || ATTEMPT.sync_scope(shared, work)).await
@@ -260,6 +296,19 @@ impl Context {
     /// Runs `future` concurrently, with the attempt's span, log and trace context. Unlike with
     /// `tokio::spawn`, it is dropped when the handler returns or is dropped, and the attempt and its locks
     /// last until then.
+    ///
+    /// # Examples
+    /// ```
+    /// # use worker as taskd_worker;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let context = taskd_worker::Context::for_test();
+    /// let first = context.spawn(async { 2 });
+    /// let second = context.spawn(async { 3 });
+    /// assert_eq!(first.await? + second.await?, 5);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
         let future = TRACEPARENT.scope(self.details.traceparent.clone(), self.capture_logs(future));
         self.children.spawn(&self.scope, self.shared.clone(), Box::pin(future.in_current_span()))
@@ -275,6 +324,19 @@ impl Context {
     ///
     /// # Errors
     /// The attempt has ended, or `/bin/sh` cannot be started. That shell kills the group if the worker dies.
+    ///
+    /// # Examples
+    /// ```
+    /// # use worker as taskd_worker;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let context = taskd_worker::Context::for_test();
+    /// let output = context.command("echo")?.arg("converted").output().await?;
+    /// anyhow::ensure!(output.status.success(), "echo has failed: {}", output.status);
+    /// assert_eq!(output.stdout, b"converted\n");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn command(&self, program: impl AsRef<OsStr>) -> io::Result<Command> {
         let mut command = Command::new(program);
         command.process_group(self.children.process_group(&self.scope)?).stdin(Stdio::null());
@@ -331,6 +393,21 @@ impl Context {
     }
 
     /// Sets the token with which a test stops the attempt.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod taskd_worker { pub use {tokio_util::sync::CancellationToken, worker::*}; }
+    /// use taskd_worker::{CancellationToken, Context};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// let token = CancellationToken::new();
+    /// let context = Context::for_test().with_cancellation(token.clone());
+    /// token.cancel();
+    /// assert!(context.check().is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn with_cancellation(mut self, token: CancellationToken) -> Self {
         self.scope.cancelled = token;

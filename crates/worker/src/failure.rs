@@ -17,6 +17,25 @@ pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
 /// An error with which a handler decides whether and when its task runs again. It also takes effect as the
 /// source of another error. Any other error is retried if the task has retries left.
+///
+/// # Examples
+/// ```
+/// # use worker as taskd_worker;
+/// use std::time::Duration;
+///
+/// use taskd_worker::Failure;
+///
+/// fn check_response(status: u16) -> anyhow::Result<()> {
+///     match status {
+///         200 => Ok(()),
+///         404 => Err(Failure::permanent("the account does not exist").into()),
+///         429 => Err(Failure::snooze(Duration::from_secs(60)).into()),
+///         _ => anyhow::bail!("status {status}"),
+///     }
+/// }
+///
+/// assert!(check_response(404).unwrap_err().is::<Failure>());
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {

@@ -213,6 +213,21 @@ mod machine {
         }
 
         /// Returns a handle that reads the worker's health and counters, also after the worker has started.
+        ///
+        /// # Examples
+        /// ```
+        /// # use worker as taskd_worker;
+        /// use taskd_worker::Worker;
+        ///
+        /// # #[tokio::main(flavor = "current_thread")]
+        /// # async fn main() -> anyhow::Result<()> {
+        /// # let client = taskd_worker::Client::for_test();
+        /// let worker = Worker::new(client);
+        /// let monitor = worker.monitor();
+        /// assert!(!monitor.status().is_healthy(), "the worker has not started");
+        /// # Ok(())
+        /// # }
+        /// ```
         pub fn monitor(&self) -> Monitor {
             self.phase.options.monitor.clone()
         }

@@ -20,6 +20,23 @@ impl Client {
     ///
     /// # Cancel safety
     /// If the future is dropped, some of the tasks may have been queued.
+    ///
+    /// # Examples
+    /// ```
+    /// # use worker as taskd_worker;
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # struct Mail { user: u64 }
+    /// # impl taskd_worker::Kind for Mail { const NAME: &str = "app.mail"; type Output = (); }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = taskd_worker::Client::for_test();
+    /// let mails = [1, 2, 3].map(|user| Mail { user });
+    /// let key = |mail: &Mail| format!("digest/{}", mail.user);
+    /// let handles = client.enqueue_batch(&mails, |mail, task| task.idempotency_key(key(mail))).await?;
+    /// assert_eq!(handles.len(), 3);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn enqueue_batch<K: Kind>(
         &self,
         requests: &[K],

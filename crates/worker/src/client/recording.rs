@@ -33,6 +33,28 @@ impl Client {
     ///
     /// It rejects invalid options, but applies no idempotency or unique keys. No task runs, so the calls of
     /// its handles return an error.
+    ///
+    /// # Examples
+    /// ```
+    /// # use worker as taskd_worker;
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # struct Mail { user: u64 }
+    /// # impl taskd_worker::Kind for Mail { const NAME: &str = "app.mail"; type Output = (); }
+    /// use taskd_worker::Client;
+    ///
+    /// async fn sign_up(client: &Client, user: u64) -> anyhow::Result<()> {
+    ///     client.enqueue(&Mail { user }).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// let client = Client::for_test();
+    /// sign_up(&client, 7).await?;
+    /// assert_eq!(client.submitted::<Mail>()?[0].request.user, 7);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn for_test() -> Self {
         Self { backend: Arc::new(Backend::Recording(Recording::default())), traceparent: None }
     }

@@ -22,6 +22,22 @@ impl Client {
     ///
     /// If `source` returns `None` or an invalid value, a submission from a handler has the trace context of
     /// its attempt, and any other has none.
+    ///
+    /// # Examples
+    /// ```
+    /// # use worker as taskd_worker;
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # struct Mail { user: u64 }
+    /// # impl taskd_worker::Kind for Mail { const NAME: &str = "app.mail"; type Output = (); }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let client = taskd_worker::Client::for_test();
+    /// let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    /// client.with_traceparent(move || Some(header.to_owned())).enqueue(&Mail { user: 7 }).await?;
+    /// assert_eq!(client.submitted::<Mail>()?[0].traceparent.as_deref(), Some(header));
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn with_traceparent(&self, source: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
         Self { backend: Arc::clone(&self.backend), traceparent: Some(Source(Arc::new(source))) }
