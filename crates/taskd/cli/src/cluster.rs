@@ -32,7 +32,7 @@ pub(super) async fn status(
     let started = Instant::now();
     let mut last_failure = started;
     let mut response = client.status().await;
-    let status = loop {
+    let mut status = loop {
         let status = response.map(|it| if args.nodes { diagnosis::nodes_only(it) } else { it });
         let passed = status.as_ref().ok().filter(|status| passes(status));
         if passed.is_none() {
@@ -51,6 +51,7 @@ pub(super) async fn status(
         response = client.status().await;
         client.close().await;
     };
+    status.notes.extend(diagnosis::omitted_probes(&status));
     Output::from(common.output).either(|| json(&status), || describe(&status))?;
     if let Some(reason) = missing_redundancy(&status) {
         return Err(Failure::new(Exit::Unhealthy, format!("the cluster is not redundant: {reason}")));

@@ -73,6 +73,7 @@ pub use members::{adopt_members, merge_response};
 pub use message::{MemberNote, MemberRole};
 pub use nodes_only::nodes_only;
 pub use notifications::target_problems;
+pub use paths::omitted_probes;
 pub use phrases::server_state;
 pub use stalls::STARVED_COMPONENT;
 pub use suggestion::is_plain;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ensemble::{BlockedPath, EnsembleServer, EnsembleStatus};
-use proto::level::names;
+use proto::level::{Feature, names};
+use proto::status::ClusterStatus;
 use text::and;
 
 use crate::finding::Finding;
@@ -11,17 +12,19 @@ use crate::finding::Finding;
 /// Returns the number of `servers` that are certain to join the next leader, including that leader.
 ///
 /// Any server can win an election, and one that the others cannot connect to can win every repetition. The
-/// server with the fewest possible followers therefore decides.
+/// server with the fewest possible followers therefore decides. A port that is blocked for one machine also
+/// counts as blocked for those that cannot check it.
 pub(crate) fn assured_votes(ensemble: &EnsembleStatus, servers: &[&EnsembleServer]) -> usize {
-    let can_follow = |follower: &str, leader: &str| {
-        !ensemble.blocked_paths.iter().any(|path| {
-            (path.from == follower && path.to == leader)
-                || (path.is_election_port && path.from == leader && path.to == follower)
-        })
+    let blocks = |path: &BlockedPath, from: &EnsembleServer, to: &EnsembleServer| {
+        path.to == to.address && (path.from == from.address || from.unchecked.is_some())
     };
-    let votes = |leader: &&EnsembleServer| {
-        servers.iter().filter(|follower| can_follow(&follower.address, &leader.address)).count()
+    let can_follow = |follower: &EnsembleServer, leader: &EnsembleServer| {
+        let is_obstacle = |path| {
+            blocks(path, follower, leader) || (path.is_election_port && blocks(path, leader, follower))
+        };
+        follower.address == leader.address || !ensemble.blocked_paths.iter().any(is_obstacle)
     };
+    let votes = |leader: &&EnsembleServer| servers.iter().filter(|it| can_follow(it, leader)).count();
     servers.iter().map(votes).min().unwrap_or(0)
 }
 
@@ -102,6 +105,20 @@ pub(crate) fn notes(ensemble: &EnsembleStatus) -> impl Iterator<Item = String> {
     }))
 }
 
+/// Returns a note if the status lacks the results of probes, because an older node leads or has responded.
+pub fn omitted_probes(status: &ClusterStatus) -> Option<String> {
+    status.coordination.ensemble.as_ref().filter(|ensemble| ensemble.servers.len() > 1)?;
+    let leader = status.leader.as_ref().map(|leader| &leader.node);
+    let older = status.members.iter().find(|member| {
+        (member.node == status.answered_by || Some(&member.node) == leader)
+            && member.level.is_some_and(|level| !Feature::QuorumPortProbes.is_available_at(level))
+    })?;
+    Some(format!(
+        "the connections between the ZooKeeper servers are not checked: {} runs an older release",
+        older.node
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use proto::ensemble::ServerHealth;
@@ -110,7 +127,7 @@ mod tests {
     use crate::{quorum_impact, tolerated_failures};
 
     /// Returns running servers on the nodes n1, n2 and so on. The path `1e3` is from the first server to the
-    /// election port of the third, and `1q3` to its quorum port.
+    /// election port of the third, and `1q3` to its quorum port. `1?` means that the first cannot check.
     fn ensemble(size: u8, blocked: &str) -> EnsembleStatus {
         let mut ensemble = EnsembleStatus::default();
         for id in 1..=size {
@@ -122,6 +139,10 @@ mod tests {
             ensemble.servers.push(server);
         }
         for code in blocked.split_whitespace() {
+            if let Some(id) = code.strip_suffix('?') {
+                ensemble.servers[id.parse::<usize>().unwrap() - 1].unchecked = Some("no node".to_owned());
+                continue;
+            }
             let mut path = BlockedPath::default();
             path.from = format!("10.0.0.{}:2181", &code[..1]);
             path.to = format!("10.0.0.{}:2181", &code[2..]);
@@ -143,6 +164,8 @@ mod tests {
             (3, "1q3", 0, "13"),
             (3, "3e1", 0, "13"),
             (3, "1q3 1e3 2q3 2e3", 0, "3"),
+            (3, "1?", 1, "123"),
+            (3, "1? 2q3 2e3", 0, "3"),
             (5, "", 2, "12345"),
             (5, "1e2 2e1", 1, "12345"),
             (5, "1q5 2q5", 0, "125"),

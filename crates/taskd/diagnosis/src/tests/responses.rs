@@ -196,3 +196,23 @@ fn the_certificate_of_a_zookeeper_server_degrades_the_cluster_but_not_its_nodes(
     });
     assert_eq!(crate::nodes_only(status).health, Health::Healthy);
 }
+
+#[test]
+fn a_status_from_or_under_an_older_node_notes_the_missing_probes() {
+    for (responder, leader, has_note) in [("n2", "n3", false), ("n1", "n3", true), ("n2", "n1", true)] {
+        let members = [("n1", 6), ("n2", 7), ("n3", 7)];
+        let members = members.map(|(name, level)| MemberStatus { level: Some(level), ..member(name, 1) });
+        let mut status = response(responder, members.into());
+        status.leader = Some(proto::status::LeaderStatus {
+            node: node(leader),
+            address: String::new(),
+            epoch: Epoch(5),
+            sequence: None,
+            serving: true,
+            lease_ms: None,
+        });
+        assert_eq!(crate::omitted_probes(&status), None, "a keeper has no connections to probe");
+        status.coordination.ensemble.get_or_insert_default().servers.resize_with(3, Default::default);
+        assert_eq!(crate::omitted_probes(&status).is_some(), has_note, "{responder} under {leader}");
+    }
+}
