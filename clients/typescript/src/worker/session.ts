@@ -366,7 +366,7 @@ function isSyncResponse({ lease_ms, starts, cancel, acknowledged }: SyncResponse
 
 function explain({ status, message }: RequestError): string {
   const hints: Record<number, string> = {
-    401: "check TASKD_BEARER",
+    401: "check the token in TASKD_BEARER or in the connection file",
     403: "TASKD_BEARER must be a token with a work grant for the app's kinds",
     404: "check TASKD_URL; workers require taskd 0.3.0 or later",
     413: "raise the proxy's limit on the size of requests",
