@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::attempt::{Control, Ended, NodeProblem, plain_outcome, shortened};
 use crate::blocking::blocking;
 use crate::deadline::Permit;
+use crate::loss::Loss;
 use crate::service::{Holds, Reports, WorkError};
 use crate::store::Store;
 use crate::suspend::{WAKE_INTERVAL, suspended};
@@ -79,7 +80,21 @@ pub(crate) fn panicked(attempt: AttemptId, message: &str) -> AttemptEnd {
     AttemptEnd::Failed { message: shortened(format!("the task service panicked: {message}")) }
 }
 
-/// Runs the work to completion. Work that is dropped early stops at its next await point.
+/// Discards an output that `work` returns after its cancellation, because it may be incomplete. Only the
+/// thread that polls the work knows which came first.
+pub(crate) fn unless_cancelled(work: InProcessWork, cancelled: CancellationToken) -> InProcessWork {
+    Box::pin(async move {
+        let output = work.await?;
+        if cancelled.is_cancelled() {
+            // Any other cause of a cancellation has already determined the end.
+            return Err(AttemptEnd::Lost { reason: Loss::FenceExpired.to_string() });
+        }
+        Ok(output)
+    })
+}
+
+/// Runs the work, which has to come from [`unless_cancelled`], to completion. Work that is dropped early
+/// stops at its next await point.
 pub(crate) async fn run(inside: InProcessAttempt, mut work: InProcessWork, mut control: Control) -> Ended {
     let clock = Arc::clone(&control.clock);
     if let Err(end) = control.check_start() {
@@ -101,13 +116,17 @@ pub(crate) async fn run(inside: InProcessAttempt, mut work: InProcessWork, mut c
         after_ms = inside.progress_timed_out(&permit) => (AttemptEnd::NoProgress { after_ms }, Some(inside.grace)),
     };
     inside.cancelled.cancel();
-    // The work may clean up during the grace period; its result no longer counts.
+    // The work may clean up during the grace period. It has an output only if it had already returned.
     if let Some(grace) = grace {
         let mut until = time::Instant::now() + grace;
         loop {
             tokio::select! {
                 biased;
-                _ = &mut work => break,
+                result = &mut work => {
+                    let Ok(output) = result else { break };
+                    inside.wait_until_gone(work).await;
+                    return inside.succeeded(started_ms, clock.wall().0, output).await;
+                }
                 () = time::sleep_until(until) => break,
                 // A runner shutdown can shorten a grace period that has already begun.
                 Ok(()) = control.end.changed() => {
@@ -279,6 +298,28 @@ mod tests {
         assert!(futures::poll!(&mut ended).is_pending(), "a thread of it still runs");
         drop(hold);
         assert_eq!(ended.await.outcome.end, AttemptEnd::Cancelled);
+    }
+
+    #[tokio::test]
+    async fn only_an_output_from_before_the_cancellation_counts() {
+        for is_early in [true, false] {
+            let scene = Scene::new();
+            let (inside, control) = scene.inside();
+            let succeeds = Box::pin(std::future::ready(Ok(Vec::new())));
+            let mut on_thread = Some(unless_cancelled(succeeds, inside.cancelled.clone()));
+            let early = OptionFuture::from(on_thread.take_if(|_| is_early)).await;
+            // The result reaches the runner only after the cancellation.
+            let cancelled = inside.cancelled.clone();
+            let work = Box::pin(async move {
+                cancelled.cancelled().await;
+                OptionFuture::from(on_thread).await.or(early).unwrap()
+            });
+            let mut ended = Box::pin(run(inside, work, control));
+            assert!(futures::poll!(&mut ended).is_pending());
+            scene.end.send_replace(Some(given_up(scene.clock.now())));
+            let expected = if is_early { AttemptEnd::Exited { code: 0 } } else { AttemptEnd::Cancelled };
+            assert_eq!(ended.await.outcome.end, expected);
+        }
     }
 
     async fn cancelled_soon(

@@ -186,6 +186,12 @@ impl Ledger {
         self.unacknowledged.values().copied()
     }
 
+    /// Returns the unacknowledged outcomes that exist only in memory, oldest first.
+    pub(crate) fn unstored(&self) -> impl Iterator<Item = &Outcome> {
+        let entries = self.unacknowledged.values().filter_map(|attempt| self.entries.get(attempt));
+        entries.filter(|entry| entry.on_disk.is_none()).map(|entry| &entry.outcome)
+    }
+
     /// Returns the total stored size of finished attempts, in bytes.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.unacknowledged_bytes + self.held_bytes + self.totals.iter().map(|total| total.bytes).sum::<u64>()

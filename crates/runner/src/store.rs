@@ -388,9 +388,7 @@ impl Store {
     /// Stores the output of work inside the daemon, with its outcome. Returns the stored size in bytes. The directory appears
     /// atomically, because an attempt without an outcome would be reported as lost after a crash.
     pub(crate) fn keep(&self, outcome: &Outcome, output: &[u8], bytes_max: u64) -> io::Result<u64> {
-        let staging = self.removed().join(format!("{}.kept", outcome.attempt));
-        removal::remove(&staging)?;
-        DirBuilder::new().mode(0o700).create(&staging)?;
+        let staging = self.stage(outcome.attempt)?;
         let mut capture = Capture::new(&staging, bytes_max);
         capture.write(output);
         write_durably(&staging.join(EXIT), outcome)?;
@@ -398,6 +396,21 @@ impl Store {
         fs::rename(staging, &dir)?;
         atomic_file::sync_parent(&dir)?;
         Ok((output.len() as u64).min(bytes_max))
+    }
+
+    /// Stores the outcome of an attempt that has no directory. It is not [synced](Self::sync_outcome) yet.
+    pub(crate) fn keep_outcome(&self, outcome: &Outcome) -> io::Result<()> {
+        let staging = self.stage(outcome.attempt)?;
+        write_new(&staging.join(EXIT), outcome)?;
+        fs::rename(staging, self.attempt(outcome.attempt))
+    }
+
+    /// Creates an empty directory that can be renamed to that of the attempt.
+    fn stage(&self, attempt: AttemptId) -> io::Result<PathBuf> {
+        let staging = self.removed().join(format!("{attempt}.kept"));
+        removal::remove(&staging)?;
+        DirBuilder::new().mode(0o700).create(&staging)?;
+        Ok(staging)
     }
 
     /// Schedules the removal of an attempt's directory. Renames it first: a crash could otherwise leave a partial directory without

@@ -138,7 +138,8 @@ impl Driver {
             token,
             node: self.options.node.clone(),
             payload: spec.payload,
-            cancelled: inside.cancelled.clone(),
+            // Work that cancels its own token must still be able to succeed.
+            cancelled: inside.cancelled.child_token(),
             run_timeout: inside.run_timeout,
             right: right.clone(),
             checkpoint: checkpoint.clone(),
@@ -168,7 +169,8 @@ impl Driver {
             context.as_ref().and_then(|it| it.workspace.as_ref()).map(|it| self.shims.workspaces.dir(it));
         let in_process = matches!(execution, Execution::InProcess(_));
         match execution {
-            Execution::InProcess(mut work) => {
+            Execution::InProcess(work) => {
+                let mut work = in_process::unless_cancelled(work, inside.cancelled.clone());
                 if let Some(executor) = &self.executor
                     && !self.options.services.is_built_in(&spec.kind)
                 {

@@ -1,12 +1,15 @@
 //! Syncing of outcomes that no leader acknowledges promptly.
 //!
 //! A shim that is reused does not sync its record. Normally the leader commits the outcome within milliseconds, together with
-//! others, and the record is no longer needed.
+//! others, and the record is no longer needed. For the same reason, work inside the daemon that has no
+//! output writes no record at all, unless the runner stops before a leader has acknowledged its outcome.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use proto::AttemptId;
+use proto::runner::Outcome;
+use proto::task::AttemptEnd;
 use tokio::time;
 
 use super::{Driver, Job};
@@ -45,6 +48,30 @@ impl Unsynced {
 }
 
 impl Driver {
+    /// Stores the unacknowledged outcomes that exist only in memory, so that the next daemon reports them.
+    /// Otherwise finished work would run again whenever the last leader stops, because its dispatcher stops
+    /// before its runner.
+    pub(super) async fn store_outcomes(&self, deadline: time::Instant) {
+        // The next daemon reports an attempt without a record as lost.
+        let is_needed = |outcome: &&Outcome| {
+            !matches!(outcome.end, AttemptEnd::Lost { .. }) || outcome.checkpoint.is_some()
+        };
+        let outcomes: Vec<_> = self.ledger.unstored().filter(is_needed).cloned().collect();
+        if outcomes.is_empty() {
+            return;
+        }
+        let store = self.shims.store.clone();
+        let stored = blocking(move || {
+            let in_time = || outcomes.iter().take_while(|_| time::Instant::now() < deadline);
+            // Only a power failure needs the slow step, so it must not take the time of another write.
+            in_time().try_for_each(|outcome| store.keep_outcome(outcome))?;
+            in_time().try_for_each(|outcome| store.sync_outcome(outcome.attempt))
+        });
+        if let Err(error) = stored.await {
+            tracing::error!(%error, "cannot store the last outcomes; their tasks may run again");
+        }
+    }
+
     /// Starts to sync the outcomes that are due and still unacknowledged.
     pub(super) fn sync_outcomes(&mut self) {
         let mut due = Vec::new();

@@ -146,6 +146,9 @@ impl Driver {
         }
         self.attempts.shutdown().await;
         self.jobs.shutdown().await;
+        if let Mode::Stopping { deadline, .. } = self.mode {
+            self.store_outcomes(deadline).await;
+        }
         let shims = Arc::clone(&self.shims);
         let released = blocking(move || {
             shims.limits.release();
