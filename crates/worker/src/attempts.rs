@@ -29,6 +29,7 @@ use proto::worker::{
 use proto::{AttemptId, TaskId};
 
 use self::ended::{Ended, declined_end, failed_end, plain_end, unavailable_end};
+pub(crate) use self::running::lease_margin;
 use self::running::{Lease, Limits, Mark, Running, Upload, UploadLease};
 use crate::budget::{Budget, REPORT_BYTES_MAX, end_bytes};
 use crate::context::Shared;
@@ -139,7 +140,8 @@ impl Attempts {
             running.sent = None;
             if running.is_stuck(now) && request.problems.is_empty() {
                 request.problems.push(format!(
-                    "{} cannot be stopped, because its handler blocks a thread; it retains its slot and locks",
+                    "{} cannot be stopped, because its handler blocks a thread or a subprocess does not \
+                     exit; it retains its slot and locks",
                     running.shared
                 ));
             }

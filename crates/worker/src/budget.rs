@@ -16,6 +16,10 @@ pub(crate) const REPORT_BYTES_MAX: usize = 5 * 1024;
 /// Divisor of the budget for its growth after a quick response.
 const GROWTH_DIVISOR: usize = 8;
 
+/// Divisor of the budget after the timeout of a single result. It cannot be split, so a timeout that is again
+/// too short would only put another copy on the link.
+const SINGLE_DIVISOR: usize = 8;
+
 /// The longest timeout. A node closes a connection on which a request takes longer to arrive.
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
@@ -43,11 +47,12 @@ impl Budget {
         usual.saturating_mul(factor.max(1)).min(TIMEOUT_MAX)
     }
 
-    /// Records that a request of `bytes` has failed after `took`. A quick failure, as at a change of leader,
-    /// is no evidence of a slow link.
-    pub(crate) fn failed(&mut self, bytes: usize, took: Duration, usual: Duration) {
+    /// Records that a request of `bytes` with this number of `ends` has failed after `took`. A quick failure,
+    /// as at a change of leader, is no evidence of a slow link.
+    pub(crate) fn failed(&mut self, bytes: usize, ends: usize, took: Duration, usual: Duration) {
         if bytes > BYTES_MIN && took >= usual / 2 {
-            self.bytes = (self.bytes.min(bytes) / 2).max(BYTES_MIN);
+            let divisor = if ends == 1 { SINGLE_DIVISOR } else { 2 };
+            self.bytes = (self.bytes.min(bytes) / divisor).max(BYTES_MIN);
         }
     }
 
@@ -91,7 +96,7 @@ mod tests {
                 budget.succeeded(bytes, took, USUAL);
                 results -= count;
             } else {
-                budget.failed(bytes, timeout, USUAL);
+                budget.failed(bytes, count, timeout, USUAL);
                 timeouts += 1;
             }
             // A renewal.
@@ -103,7 +108,7 @@ mod tests {
     #[test]
     fn a_slow_link_causes_timeouts_only_at_first() {
         // The columns are the size of a result, the speed of the link per second, and the timeouts.
-        let rows = [(256, 1_000, 0), (256, 100, 3), (256, 30, 4), (256, 10, 6), (10, 100, 3), (10, 5, 7)];
+        let rows = [(256, 1_000, 0), (256, 100, 3), (256, 30, 4), (256, 10, 4), (10, 100, 3), (10, 5, 7)];
         for row @ (result, speed, timeouts) in rows {
             assert_eq!(
                 deliver(&mut Budget::default(), 1_000, result * KIB, speed * KIB),
@@ -114,12 +119,17 @@ mod tests {
     }
 
     #[test]
+    fn a_single_result_times_out_only_once() {
+        assert_eq!(deliver(&mut Budget::default(), 1, 256 * KIB, 10 * KIB), 1);
+    }
+
+    #[test]
     fn the_budget_regrows_slowly_and_ignores_other_failures() {
         let mut budget = Budget::default();
-        budget.failed(2_048 * KIB, Duration::from_millis(100), USUAL);
-        budget.failed(KIB, USUAL, USUAL);
+        budget.failed(2_048 * KIB, 8, Duration::from_millis(100), USUAL);
+        budget.failed(KIB, 1, USUAL, USUAL);
         assert_eq!(budget.bytes(), SYNC_RESULTS_BYTES_MAX);
-        budget.failed(256 * KIB, USUAL, USUAL);
+        budget.failed(256 * KIB, 2, USUAL, USUAL);
         deliver(&mut budget, 1, 256 * KIB, 10_000 * KIB);
         assert_eq!(budget.bytes(), 144 * KIB);
         deliver(&mut budget, 100, 256 * KIB, 10_000 * KIB);

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use proto::worker::{ENTRIES_MAX, SyncRequest, SyncResponse};
 use tokio::sync::watch;
 
-use crate::attempts::Attempts;
+use crate::attempts::{Attempts, lease_margin};
 use crate::budget::{Budget, request_bytes};
 use crate::error::Error;
 use crate::handler::Handlers;
@@ -191,7 +191,7 @@ impl Driver {
                 Ok(SyncResponse { worker, lease_ms, .. }) => {
                     tracing::info!(target: "taskd_worker", worker, kinds = ?self.template.kinds, "worker started");
                     self.lease = Duration::from_millis(lease_ms);
-                    self.publisher.renew(self.clock.now() + self.lease, &self.clock);
+                    self.publish_lease(self.clock.now());
                     return Ok(());
                 }
                 Err(error) if error.is_transient() && self.clock.now() < deadline => self.warn(&error),
@@ -307,6 +307,11 @@ impl Driver {
         });
     }
 
+    /// Marks the worker as connected until it would cancel its handlers for a lease that begins at `since`.
+    fn publish_lease(&self, since: Instant) {
+        self.publisher.renew(since + self.lease.saturating_sub(lease_margin(self.lease)), &self.clock);
+    }
+
     fn usual_timeout(&self) -> Duration {
         TIMEOUT_MAX.min(self.lease / 4)
     }
@@ -318,7 +323,7 @@ impl Driver {
         let took = now.since(pending.sent).saturating_sub(pending.wait);
         let usual = self.usual_timeout();
         if self.has_failed {
-            self.budget.failed(pending.bytes, took, usual);
+            self.budget.failed(pending.bytes, pending.ends, took, usual);
             // A renewal can fail because the large request before it still occupies the link.
             self.sends_minimal |= pending.ends > 0 || pending.has_reports;
         } else {
@@ -341,7 +346,7 @@ impl Driver {
             tracing::info!(target: "taskd_worker", "the worker is connected");
         }
         self.lease = Duration::from_millis(response.lease_ms);
-        self.publisher.renew(pending.sent + self.lease, &self.clock);
+        self.publish_lease(pending.sent);
         self.has_left = pending.leaving;
         // A new leader sets `registered` only once, possibly in the response that was lost.
         if response.registered || had_failed {

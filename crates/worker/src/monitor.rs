@@ -27,8 +27,8 @@ struct Lease {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// True if the worker is running and holds a lease. A change of leader does not affect this, but an
-    /// outage that outlasts the lease does.
+    /// True if the worker is running and its lease lets handlers run. A change of leader does not affect
+    /// this, but an outage that nearly outlasts the lease does.
     pub connected: bool,
     /// True if the worker accepts no more tasks.
     pub draining: bool,

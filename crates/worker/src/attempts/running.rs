@@ -36,10 +36,14 @@ impl Lease {
         self.granted.zip(tolerance).map_or(self.expiry, |(granted, more)| self.expiry.max(granted + more))
     }
 
-    /// Returns the time before the expiry at which handlers are cancelled.
     pub(super) fn margin(&self) -> Duration {
-        LEASE_GRACE_MAX.min(self.duration / 8) + DROP_MARGIN
+        lease_margin(self.duration)
     }
+}
+
+/// Returns the time before the expiry of a lease of this duration at which handlers are cancelled.
+pub(crate) fn lease_margin(duration: Duration) -> Duration {
+    LEASE_GRACE_MAX.min(duration / 8) + DROP_MARGIN
 }
 
 /// The time limits of an attempt.

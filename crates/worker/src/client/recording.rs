@@ -31,8 +31,8 @@ impl Client {
     /// Creates a client that records its submissions instead of sending them, for a unit test. It needs no
     /// cluster, and clones share the [record](Self::submitted).
     ///
-    /// It rejects invalid options, but applies no idempotency or unique keys. No task runs, so the calls of
-    /// its handles return an error.
+    /// Like a cluster, it rejects invalid options, and returns the existing task for a repeated idempotency
+    /// key. No task runs, so unique keys have no effect, and the calls of its handles return an error.
     ///
     /// # Examples
     /// ```
@@ -94,7 +94,13 @@ impl Recording {
                 spec.kind
             )));
         }
-        self.0.lock().push((id, TaskSpec { payload, ..spec }));
+        let mut tasks = self.0.lock();
+        if let Some(key) = &spec.idempotency_key
+            && let Some((existing, _)) = tasks.iter().find(|(_, it)| it.idempotency_key.as_ref() == Some(key))
+        {
+            return Ok(*existing);
+        }
+        tasks.push((id, TaskSpec { payload, ..spec }));
         Ok(id)
     }
 }

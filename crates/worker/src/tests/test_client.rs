@@ -34,6 +34,15 @@ async fn a_batch_has_options_and_a_result_for_each_task() {
 }
 
 #[tokio::test]
+async fn an_idempotency_key_returns_the_existing_task() {
+    let client = Client::for_test();
+    let requests = [1.0, 2.0].map(Scale);
+    let tasks = client.enqueue_batch(&requests, |_, task| task.idempotency_key("same")).await.unwrap();
+    let [only] = client.submitted::<Scale>().unwrap().try_into().unwrap();
+    assert_eq!((tasks[1].id(), only.request), (only.id, Scale(1.0)));
+}
+
+#[tokio::test]
 async fn calls_that_need_a_cluster_fail_immediately() {
     let client = Client::for_test();
     let task = client.enqueue(&Work(Some(1))).await.unwrap();
