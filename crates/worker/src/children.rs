@@ -5,56 +5,79 @@
 
 mod process_group;
 
-use std::io;
+use std::ffi::OsStr;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::task::{self, Poll};
+use std::{fmt, io};
 
 use executor::{Executor, Lease, Scope};
 use futures::FutureExt;
 use futures::future::{AbortHandle, Abortable, BoxFuture};
 use lifecycle::Mutex;
+use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use self::process_group::{Group, MARK_VARIABLE};
 use crate::failure::Failure;
 
-/// Starts the futures and subprocesses of one attempt. Dropping it stops them, which only a test relies on.
-#[derive(Debug)]
-pub(crate) struct Children {
+/// Starts the futures and subprocesses of one attempt, or of one run of a leader service. Dropping it stops
+/// them, which only a test relies on.
+pub struct Children {
     /// A test has none. Its futures run on its own runtime, whose clock may be paused.
-    executor: Option<Executor>,
-    /// The ID of the process group, once the handler has needed one.
-    group: Mutex<Option<i32>>,
+    host: Option<Host>,
+    /// The process group, once the handler has needed one.
+    group: Mutex<Option<Group>>,
     ended: CancellationToken,
 }
 
+/// The executor that runs a scope, and the scope's lease.
+#[derive(Clone)]
+struct Host {
+    executor: Executor,
+    lease: Arc<dyn Lease>,
+}
+
 impl Children {
-    pub(crate) fn new(scope: &Scope, executor: Option<Executor>) -> Self {
-        Self { executor, group: Mutex::default(), ended: scope.ended.clone() }
+    /// Creates the children of a scope that `executor` runs under `lease`.
+    pub fn new(scope: &Scope, executor: Executor, lease: Arc<dyn Lease>) -> Self {
+        Self { host: Some(Host { executor, lease }), group: Mutex::default(), ended: scope.ended.clone() }
     }
 
-    /// Returns the ID of the attempt's process group.
-    pub(crate) fn process_group(&self, scope: &Scope) -> io::Result<i32> {
+    /// Creates the children of a scope that has no lease.
+    pub fn for_test(scope: &Scope) -> Self {
+        Self { host: None, group: Mutex::default(), ended: scope.ended.clone() }
+    }
+
+    /// Returns a command in the scope's process group.
+    ///
+    /// # Errors
+    /// The scope has ended, or the group cannot be created.
+    pub fn command(&self, scope: &Scope, program: &OsStr) -> io::Result<Command> {
+        let Group { id, mark } = self.process_group(scope)?;
+        let mut command = Command::new(program);
+        command.process_group(id).env(MARK_VARIABLE, mark.to_string()).stdin(Stdio::null());
+        Ok(command)
+    }
+
+    fn process_group(&self, scope: &Scope) -> io::Result<Group> {
         let mut group = self.group.lock();
         // The token comes first, so that the attempt cannot be reported between the check and the start.
         let running = scope.parts.token();
         if scope.ended.is_cancelled() {
-            return Err(io::Error::other("cannot start a subprocess: the attempt has ended"));
+            return Err(io::Error::other("cannot start a subprocess: its attempt or leadership has ended"));
         }
         match *group {
-            Some(id) => Ok(id),
-            None => Ok(*group.insert(process_group::start(scope.clone(), running)?)),
+            Some(group) => Ok(group),
+            None => Ok(*group.insert(process_group::start(scope.clone(), self.host.clone(), running)?)),
         }
     }
 
-    pub(crate) fn spawn<T: Send + 'static>(
-        &self,
-        scope: &Scope,
-        lease: Arc<dyn Lease>,
-        future: BoxFuture<'static, T>,
-    ) -> Spawned<T> {
+    /// Starts `future` as a part of the scope.
+    pub fn spawn<T: Send + 'static>(&self, scope: &Scope, future: BoxFuture<'static, T>) -> Spawned<T> {
         let (sender, result) = oneshot::channel();
         let (abort, registration) = AbortHandle::new_pair();
         let part = Box::pin(async move {
@@ -68,12 +91,18 @@ impl Children {
             };
             drop(sender.send(outcome));
         });
-        if let Some(executor) = &self.executor {
-            executor.spawn_part(scope, lease, part);
+        if let Some(Host { executor, lease }) = &self.host {
+            executor.spawn_part(scope, Arc::clone(lease), part);
         } else if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             scope.parts.spawn_on(scope.ended.clone().run_until_cancelled_owned(part), &runtime);
         }
         Spawned { result, abort }
+    }
+}
+
+impl fmt::Debug for Children {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Children").field("group", &self.group).finish_non_exhaustive()
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::process::Stdio;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
@@ -311,7 +310,7 @@ impl Context {
     /// ```
     pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
         let future = TRACEPARENT.scope(self.details.traceparent.clone(), self.capture_logs(future));
-        self.children.spawn(&self.scope, self.shared.clone(), Box::pin(future.in_current_span()))
+        self.children.spawn(&self.scope, Box::pin(future.in_current_span()))
     }
 
     /// Returns a command whose processes, including their descendants, end with the attempt. Its standard
@@ -319,8 +318,9 @@ impl Context {
     ///
     /// The processes share a process group. It receives SIGTERM when the attempt is cancelled, and SIGKILL
     /// when the handler returns, when its grace period is over, or when the worker's process ends in any way.
-    /// The attempt and its locks last until the group is empty. A process that leaves the group, as a daemon
-    /// does, is not affected.
+    /// The attempt and its locks last until the group is empty. A group that a process creates, as GNU
+    /// `timeout` does, is treated alike if it inherits the variable `TASKD_PROCESS_GROUP`. A process that
+    /// starts a session, as a daemon does, is not affected.
     ///
     /// # Errors
     /// The attempt has ended, or `/bin/sh` cannot be started. That shell kills the group if the worker dies.
@@ -338,9 +338,7 @@ impl Context {
     /// # }
     /// ```
     pub fn command(&self, program: impl AsRef<OsStr>) -> io::Result<Command> {
-        let mut command = Command::new(program);
-        command.process_group(self.children.process_group(&self.scope)?).stdin(Stdio::null());
-        Ok(command)
+        self.children.command(&self.scope, program.as_ref())
     }
 
     /// Returns the context of a new task's first attempt, for calling a handler without a cluster. Its
@@ -358,7 +356,7 @@ impl Context {
         };
         let details = Details { token: format!("{:032x}:1:{attempt}", 0), ..Details::default() };
         let scope = Scope::default();
-        let children = Arc::new(Children::new(&scope, None));
+        let children = Arc::new(Children::for_test(&scope));
         Self { shared: Arc::new(shared), details: Arc::new(details), scope, children }
     }
 

@@ -172,7 +172,7 @@ async fn run(
         nominal: start.nominal,
     };
     // This reference keeps the children running if the handler drops its context.
-    let children = Arc::new(Children::new(&scope, Some(executor)));
+    let children = Arc::new(Children::new(&scope, executor, shared.clone()));
     let context = Context {
         shared: Arc::clone(&shared),
         details: Arc::new(details),

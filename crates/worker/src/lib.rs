@@ -44,7 +44,7 @@ mod tests;
 mod upload;
 mod waits;
 
-pub use crate::children::Spawned;
+pub use crate::children::{Children, Spawned};
 pub use crate::client::{BatchError, Client, Handle, Submission};
 pub use crate::context::Context;
 pub use crate::driver::{Link, Options, Report};

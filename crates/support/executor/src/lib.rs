@@ -83,6 +83,12 @@ impl Executor {
         Ok(Self { pool, monitor, clock })
     }
 
+    /// Returns the time until `lease` expires.
+    pub fn time_left(&self, lease: &dyn Lease) -> Duration {
+        let now = self.clock.now();
+        lease.expiry(now).since(now)
+    }
+
     /// Starts `future`. However it ends, `scope` is then cancelled and ended.
     pub fn spawn<T: Send + 'static>(
         &self,

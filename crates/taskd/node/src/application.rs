@@ -14,7 +14,7 @@ use executor::{Executor, OnOverrun};
 use futures::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use worker::{Handlers, Links, Session, Shutdown};
+use worker::{Handlers, Links, Monitor, Session, Shutdown};
 
 use self::leader::{Function, LeaderService};
 use crate::config::Config;
@@ -24,6 +24,7 @@ use crate::node_state::StateWatch;
 #[derive(Debug, Default)]
 pub(crate) struct Registered {
     pub(crate) handlers: Handlers,
+    pub(crate) monitor: Monitor,
     pub(crate) leader_services: Vec<Function>,
 }
 
@@ -35,7 +36,7 @@ impl Registered {
         clock: &SharedClock,
         on_overrun: OnOverrun,
     ) -> io::Result<Option<Prepared>> {
-        let Self { handlers, leader_services } = self;
+        let Self { handlers, monitor, leader_services } = self;
         if handlers.is_empty() && leader_services.is_empty() {
             return Ok(None);
         }
@@ -46,7 +47,7 @@ impl Registered {
             stop_grace: config.tasks.kill_grace,
             handlers,
             clock: Arc::clone(clock),
-            monitor: worker::Monitor::default(),
+            monitor,
         });
         worker.iter().try_for_each(worker::Options::check).map_err(io::Error::other)?;
         let executor = Executor::start(Arc::clone(clock), on_overrun)?;

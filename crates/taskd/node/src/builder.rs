@@ -146,6 +146,12 @@ impl Builder {
         self.handler(move |context, request| handler(state.clone(), context, request))
     }
 
+    /// Returns a handle that reads the health and the counters of the worker that runs the
+    /// [handlers](Self::handler), also after the node has started. Without handlers, it is never connected.
+    pub fn worker_monitor(&self) -> worker::Monitor {
+        self.application.monitor.clone()
+    }
+
     /// Adds a function that runs only while this node leads. Register it on every node that can lead.
     ///
     /// The function starts about two seconds after an election. When the node loses its leadership or stops,

@@ -1,14 +1,17 @@
 //! The subprocesses and futures of a handler end with its attempt.
 
 use std::process::Stdio;
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
+use clock::{Clock, ManualClock};
+use executor::Executor;
 use proto::worker::{SyncResponse, WorkerEnd, WorkerOutcome, WorkerStart};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{Leader, attempt, start};
-use crate::{Client, Context, Kind};
+use crate::{Children, Client, Context, Kind};
 
 /// Prints the PID of a grandchild. Both processes ignore SIGTERM.
 const STUBBORN: &str = "trap '' TERM; sleep 100 & echo $!; wait";
@@ -20,11 +23,17 @@ pub(super) enum Parent {
     Waits,
     /// Blocks its own thread, and starts a process whenever one has exited.
     Blocks,
+    /// Like `Fails`, but the processes have a group of their own.
+    Strays,
     /// Saves the exit code of a process that handles SIGTERM.
     Terminates,
     /// Spawns a future that saves a checkpoint in a slow destructor, and returns an error.
     Spawns,
+    /// Blocks its thread until the test arrives at [`RELEASE`].
+    Hangs,
 }
+
+static RELEASE: Barrier = Barrier::new(2);
 
 impl Kind for Parent {
     const NAME: &str = "parent";
@@ -51,6 +60,7 @@ async fn shell(context: &Context, script: &str) -> anyhow::Result<tokio::process
 pub(super) async fn parent(context: Context, request: Parent) -> anyhow::Result<()> {
     match request {
         Parent::Fails => drop(shell(&context, STUBBORN).await?),
+        Parent::Strays => drop(shell(&context, "timeout 100 sh -c 'echo $$; exec sleep 100'; true").await?),
         Parent::Waits => drop(shell(&context, STUBBORN).await?.wait().await?),
         Parent::Blocks => {
             let mut command = context.command("sleep")?.into_std();
@@ -63,6 +73,10 @@ pub(super) async fn parent(context: Context, request: Parent) -> anyhow::Result<
         Parent::Terminates => {
             let script = "trap 'exit 7' TERM; echo 0; while :; do sleep 0.05; done 2>/dev/null";
             context.checkpoint(&shell(&context, script).await?.wait().await?.code())?;
+        }
+        Parent::Hangs => {
+            context.progress(0, "hanging");
+            RELEASE.wait();
         }
         Parent::Spawns => {
             let held = SlowDrop(context.clone());
@@ -90,14 +104,55 @@ async fn run(request: Parent, cancels: bool) -> WorkerEnd {
 
 #[tokio::test]
 async fn descendants_are_gone_before_the_end_is_reported() {
-    let ends = tokio::join!(run(Parent::Fails, false), run(Parent::Waits, true), run(Parent::Blocks, true));
-    let expected = [WorkerOutcome::Failed, WorkerOutcome::Cancelled, WorkerOutcome::Cancelled];
-    for (end, outcome) in <[_; 3]>::from(ends).into_iter().zip(expected) {
-        assert_eq!(end.outcome, outcome);
+    let rows =
+        [(Parent::Fails, false), (Parent::Strays, false), (Parent::Waits, true), (Parent::Blocks, true)];
+    let ends = rows.map(async |(request, cancels)| (run(request, cancels).await, cancels));
+    for (end, cancels) in futures::future::join_all(ends).await {
+        assert_eq!(end.outcome, if cancels { WorkerOutcome::Cancelled } else { WorkerOutcome::Failed });
         let pid = end.checkpoint.unwrap();
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        assert!(stat.is_empty() || stat.contains(") Z ") || stat.contains(") X "), "{stat}");
+        let is_zombie = stat.contains(") Z ") || stat.contains(") X ");
+        assert!(stat.is_empty() || is_zombie && std::process::id() != 1, "{stat}");
     }
+}
+
+#[tokio::test]
+async fn the_guard_enforces_the_lease_of_a_stopped_worker() {
+    // No executor monitors this scope, as if its threads were stopped.
+    let context = Context::for_test();
+    let clock = ManualClock::default();
+    *context.shared.expiry.lock() = clock.now() + Duration::from_secs(30);
+    let executor = Executor::start(Arc::new(clock.clone()), Box::new(|_| {})).unwrap();
+    let children = Children::new(&context.scope, executor, context.shared.clone());
+    let mut command = children.command(&context.scope, "sh".as_ref()).unwrap();
+    command.args(["-c", "timeout 100 sh -c 'echo; exec sleep 100'; sleep 100"]).stdout(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    lines.next_line().await.unwrap();
+    clock.advance(Duration::from_secs(30));
+    // The pipe closes when the group and its stray are gone.
+    let end = tokio::time::timeout(Duration::from_secs(30), lines.next_line()).await.unwrap();
+    assert_eq!(end.unwrap(), None);
+}
+
+#[tokio::test]
+async fn an_attempt_that_cannot_be_stopped_is_stuck() {
+    let mut leader = Leader::new();
+    let start = WorkerStart {
+        kind: Parent::NAME.to_owned(),
+        payload: crate::payload::encode(&Parent::Hangs, None).unwrap(),
+        stop_grace_ms: Some(0),
+        ..start(1, None)
+    };
+    leader.respond(SyncResponse { starts: vec![start], ..leader.renewal() }).await;
+    let (_, reply) = leader.until(|request| !request.reports.is_empty()).await;
+    reply.send(SyncResponse { cancel: vec![attempt(1)], ..leader.renewal() }).unwrap();
+    let monitor = leader.monitor.clone();
+    leader.until(|request| !request.problems.is_empty() && monitor.status().stuck == 1).await;
+    assert!(!monitor.status().is_healthy());
+    RELEASE.wait();
+    let _pending = leader.until(|request| !request.ends.is_empty()).await;
+    assert!(monitor.status().is_healthy());
 }
 
 #[tokio::test]
@@ -114,7 +169,7 @@ async fn a_spawned_future_is_dropped_before_the_end_is_reported() {
 async fn a_spawned_future_returns_its_output_or_the_reason_for_none() {
     let mut context = Context::for_test();
     let traceparent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-    std::sync::Arc::make_mut(&mut context.details).traceparent = Some(traceparent.to_owned());
+    Arc::make_mut(&mut context.details).traceparent = Some(traceparent.to_owned());
     let client = Client::for_test();
     let own = client.clone();
     context.spawn(async move { own.enqueue(&Parent::Fails).await }).await.unwrap().unwrap();
@@ -141,6 +196,6 @@ async fn children_end_with_a_test_context() {
 async fn nothing_starts_after_the_end() {
     let context = Context::for_test();
     context.scope.ended.cancel();
-    assert!(context.command("true").unwrap_err().to_string().contains("the attempt has ended"));
+    assert!(context.command("true").unwrap_err().to_string().contains("has ended"));
     assert!(context.spawn(async {}).await.is_err());
 }

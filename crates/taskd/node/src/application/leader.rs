@@ -11,9 +11,10 @@
 //! Like the leader's lease, this assumes that only taskd deletes its znodes and closes its sessions.
 
 use std::error::Error;
-use std::fmt;
+use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use clock::{Backoff, Instant, ManualClock, SharedClock};
 use coord::{LeaseFlag, Term};
@@ -21,10 +22,12 @@ use executor::{Executor, Interruption, Scope};
 use futures::future::BoxFuture;
 use lifecycle::Mutex;
 use proto::{ClusterId, Epoch, FencingToken};
+use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
+use worker::{Children, Spawned};
 
 use crate::node_state::StateWatch;
 
@@ -47,6 +50,7 @@ pub struct Leadership {
     token: FencingToken,
     lease: LeaseFlag,
     scope: Scope,
+    children: Arc<Children>,
 }
 
 impl Leadership {
@@ -87,15 +91,32 @@ impl Leadership {
         self.scope.blocking(work).await
     }
 
+    /// Runs `future` concurrently, in the current span. Unlike with `tokio::spawn`, it is dropped when the
+    /// function returns or is dropped, and the function counts as running until then.
+    pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
+        self.children.spawn(&self.scope, Box::pin(future.in_current_span()))
+    }
+
+    /// Returns a command whose processes end with the function, as those of
+    /// [`Context::command`](worker::Context::command) end with an attempt.
+    ///
+    /// # Errors
+    /// The function has ended, or `/bin/sh` cannot be started.
+    pub fn command(&self, program: impl AsRef<OsStr>) -> io::Result<Command> {
+        self.children.command(&self.scope, program.as_ref())
+    }
+
     /// Returns a leadership of epoch 1 that lasts until `cancelled`, for calling a function without a node.
     pub fn for_test(cancelled: CancellationToken) -> Self {
+        let scope = Scope { cancelled, ..Scope::default() };
         Self {
             token: FencingToken { cluster: ClusterId::from_u128(0), epoch: Epoch(1) },
             lease: LeaseFlag::fixed_for_tests(
                 Instant::from_nanos(u64::MAX),
                 Arc::new(ManualClock::default()),
             ),
-            scope: Scope { cancelled, ..Scope::default() },
+            children: Arc::new(Children::for_test(&scope)),
+            scope,
         }
     }
 }
@@ -242,11 +263,16 @@ impl LeaderService {
     /// Calls the function, and waits until all of its code has stopped.
     async fn run_once(&self, term: &Term, led_at: Instant) -> Ended {
         let scope = Scope::default();
-        let leadership = Leadership { token: term.token, lease: term.lease.clone(), scope: scope.clone() };
         let lease =
             RunLease { name: self.function.name, leader: term.lease.clone(), led_at: Mutex::new(led_at) };
-        let execution =
-            self.executor.spawn(scope, Arc::new(lease), (self.function.prepare)(leadership.clone()));
+        let lease = Arc::new(lease);
+        let leadership = Leadership {
+            token: term.token,
+            lease: term.lease.clone(),
+            scope: scope.clone(),
+            children: Arc::new(Children::new(&scope, self.executor.clone(), lease.clone())),
+        };
+        let execution = self.executor.spawn(scope, lease, (self.function.prepare)(leadership.clone()));
         let aborter = execution.aborter();
         let enforce = async {
             while self.is_current(term) && !leadership.is_cancelled() {

@@ -3,8 +3,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use failpoints::Failpoints;
 use harness::until;
 use serde::{Deserialize, Serialize};
+use taskd::Leadership;
+use taskd::service::{self, Service, TaskError};
 use taskd::worker::{Client, Context, Kind, Worker};
 use tokio::sync::Semaphore;
 
@@ -61,6 +64,93 @@ async fn a_stop_repeats_only_the_attempts_that_return_after_their_cancellation()
         }
         node.stop().await;
     }
+}
+
+/// Records the payload and the checkpoint of each attempt. With the payload `true`, the first attempt returns
+/// after its cancellation.
+#[derive(Clone, Default)]
+struct Quiet {
+    attempts: Arc<Mutex<Vec<(bool, Option<u32>)>>>,
+    proceed: taskd::worker::CancellationToken,
+}
+
+impl Service for Quiet {
+    type Payload = bool;
+    type Output = ();
+
+    async fn run(&self, context: service::Context, is_late: bool) -> Result<(), TaskError> {
+        let checkpoint = context.last_checkpoint()?;
+        self.attempts.lock().unwrap().push((is_late, checkpoint));
+        self.proceed.cancelled().await;
+        if is_late && context.attempt() == 1 {
+            context.cancelled().await;
+            context.checkpoint(&7)?;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn the_outcomes_of_services_survive_the_stop_of_the_last_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let quiet = Quiet::default();
+    let slow_disk = Failpoints::parse("hold:dispatcher.stop=2s").unwrap();
+    let (node, _) =
+        start(dir.path(), |node| node.service("quiet", quiet.clone()).failpoints(slow_disk)).await;
+    let client = taskd::client::Client::new(node.address().parse().unwrap());
+    let mut ids = Vec::new();
+    for is_late in [false, true] {
+        let task = taskd::client::Task::new("quiet", &is_late).unwrap().retries(1);
+        ids.push(client.submit(task).await.unwrap().id());
+    }
+    until("the starts", SOON, async || (quiet.attempts.lock().unwrap().len() == 2).then_some(())).await;
+    let proceed = async {
+        let is_served = async || {
+            let status = tokio::time::timeout(Duration::from_millis(300), client.task(ids[0]).status()).await;
+            matches!(status, Ok(Ok(_)))
+        };
+        until("the stop of the dispatcher", SOON, async || (!is_served().await).then_some(())).await;
+        quiet.proceed.cancel();
+    };
+    tokio::join!(node.stop(), proceed);
+
+    let (node, _) = start(dir.path(), |node| node.service("quiet", quiet.clone())).await;
+    let client = taskd::client::Client::new(node.address().parse().unwrap());
+    for id in ids {
+        assert_eq!(soon(client.task(id).wait()).await.unwrap().state, taskd::worker::TaskState::Succeeded);
+    }
+    assert_eq!(quiet.attempts.lock().unwrap()[2..], [(true, Some(7))]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_stop_ends_the_worker_and_the_children_of_a_leader_service() {
+    let dir = tempfile::tempdir().unwrap();
+    let (sender, mut children) = tokio::sync::mpsc::channel(1);
+    let lead = move |leadership: Leadership| {
+        let sender = sender.clone();
+        async move {
+            let process = leadership.command("sleep")?.arg("100").spawn()?;
+            sender.send((process, leadership.spawn(std::future::pending::<()>()))).await?;
+            leadership.cancelled().await;
+            anyhow::Ok(())
+        }
+    };
+    let mut monitor = None;
+    let (node, client) = start(dir.path(), |node| {
+        monitor = Some(node.worker_monitor());
+        node.handler(super::double).while_leader(lead)
+    })
+    .await;
+    let monitor = monitor.unwrap();
+    soon(client.enqueue(&Double { value: 1 }).await.unwrap().result()).await.unwrap();
+    assert!(monitor.status().is_healthy());
+    let (mut process, spawned) = soon(children.recv()).await.unwrap();
+    assert!(node.stop().await.is_clean());
+    assert_eq!(process.try_wait().unwrap().unwrap().code(), None);
+    assert!(spawned.await.is_err());
+    let status = monitor.status();
+    assert_eq!((status.connected, status.succeeded, status.unreported), (false, 1, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
