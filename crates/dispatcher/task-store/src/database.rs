@@ -61,6 +61,7 @@ use self::input_sizes::InputSizes;
 use self::last_results::LastResults;
 use self::purged::Purged;
 use self::references::References;
+use self::retention::KeyQueues;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
 use self::table::Table;
@@ -72,7 +73,6 @@ use self::usage::Usage;
 use self::worker_tasks::WorkerTasks;
 use self::workflows::Suspended;
 use crate::record::{Key, Meta, Schedule, Task};
-use crate::shares::EvictionQueue;
 use crate::tally::Tally;
 
 pub use self::accounts::Balance;
@@ -106,7 +106,7 @@ pub struct Database {
     disorder_ms: u64,
     /// Idempotency keys of purged tasks, by the key of their record in the log.
     kept_keys: BTreeMap<u128, Key>,
-    kept_by_end: EvictionQueue<(u64, u128)>,
+    kept_by_end: KeyQueues,
     /// Keys of the records in `kept_keys`, by task ID.
     kept_by_task: KeyMap<u128>,
     /// Number of bytes that `kept_keys` occupy in the log.

@@ -116,6 +116,9 @@ pub(crate) struct Key {
     /// Account of the purged task. Releases before 0.4.0 omit it.
     #[serde(default, rename = "a")]
     pub(crate) account: Account,
+    /// Whether the key identifies the delivery of a webhook. Requires feature level 7.
+    #[serde(default, rename = "d", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_delivery: bool,
 }
 
 /// Reason why a record cannot be read.

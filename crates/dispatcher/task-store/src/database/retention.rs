@@ -6,16 +6,36 @@
 
 use coord::log::BodyRef;
 use proto::task::{TaskSpec, TaskState};
-use proto::{TaskId, millis};
+use proto::{TaskId, millis, webhook};
 
 use super::Database;
 use super::finished::End;
 use super::holds::{Hold, Step};
 use crate::record::{self, Account, Fingerprint, Key, Owner, Task, key_key};
 use crate::retention::Retention;
+use crate::shares::EvictionQueue;
 
 /// Approximate bytes that the record of an idempotency key occupies in the log besides the key's text.
 const KEY_BYTES: u64 = 169;
+
+/// The idempotency keys of purged tasks, by the time at which their tasks finished. Each queue is limited to
+/// [`Retention::idempotency_count`], so that no other caller can make a webhook accept a replayed delivery.
+#[derive(Debug, Default)]
+pub(super) struct KeyQueues {
+    deliveries: EvictionQueue<(u64, u128)>,
+    others: EvictionQueue<(u64, u128)>,
+}
+
+impl KeyQueues {
+    const fn of(&mut self, kept: &Key) -> &mut EvictionQueue<(u64, u128)> {
+        if kept.is_delivery { &mut self.deliveries } else { &mut self.others }
+    }
+
+    /// Returns a key that has expired or exceeds its limit.
+    fn surplus(&self, count_max: usize, before_ms: u64) -> Option<(u64, u128)> {
+        [&self.deliveries, &self.others].into_iter().find_map(|queue| queue.surplus(count_max, before_ms))
+    }
+}
 
 impl Database {
     /// Returns the task that a new submission with this idempotency key would repeat, with its state. None if the key is free.
@@ -103,9 +123,10 @@ impl Database {
         self.finished.failures_len()
     }
 
-    /// Returns the number of keys that count against [`Retention::idempotency_count`].
-    pub const fn retained_keys_len(&self) -> usize {
-        self.kept_by_end.weight() as usize
+    /// Returns the number of keys that count against [`Retention::idempotency_count`]: those of deliveries
+    /// or the others, whichever are more.
+    pub fn retained_keys_len(&self) -> usize {
+        self.kept_by_end.deliveries.weight().max(self.kept_by_end.others.weight()) as usize
     }
 
     /// Returns the number of final states that count against [`Retention::state_count`].
@@ -204,6 +225,7 @@ impl Database {
             if is_within(retention.idempotency_age) && retention.idempotency_count > 0 {
                 let (key, revision) = (key.clone(), self.revision_first);
                 let spec = Some(Fingerprint::of_stored(&task));
+                let webhook = task.spec.owner.as_deref().filter(|_| webhook::has_started(&task.spec));
                 self.keep_key(Key {
                     key,
                     task: id,
@@ -211,7 +233,9 @@ impl Database {
                     finished_ms: at,
                     revision,
                     spec,
-                    account,
+                    // A busy webhook must not evict the keys of the others.
+                    account: webhook.map_or(account, Account::named),
+                    is_delivery: webhook.is_some(),
                 });
             }
         }
@@ -240,7 +264,7 @@ impl Database {
 
     /// Adds the idempotency key of a purged task to the indices.
     pub(super) fn load_key(&mut self, key: u128, kept: Key) {
-        self.kept_by_end.insert(kept.account, (kept.finished_ms, key), 1);
+        self.kept_by_end.of(&kept).insert(kept.account, (kept.finished_ms, key), 1);
         self.kept_by_task.insert(kept.task.as_u128(), key);
         self.kept_bytes += KEY_BYTES + kept.key.len() as u64;
         self.kept_keys.insert(key, kept);
@@ -249,7 +273,7 @@ impl Database {
     /// Removes the idempotency key of a purged task from the indices, but not from the log.
     pub(super) fn unload_key(&mut self, key: u128) -> Option<Key> {
         let kept = self.kept_keys.remove(&key)?;
-        self.kept_by_end.remove(kept.account, (kept.finished_ms, key), 1);
+        self.kept_by_end.of(&kept).remove(kept.account, (kept.finished_ms, key), 1);
         if self.kept_by_task.get(kept.task.as_u128()) == Some(&key) {
             self.kept_by_task.remove(kept.task.as_u128());
         }
@@ -414,8 +438,13 @@ mod tests {
         }
         let run = |db: &mut Database, n: u128, of: usize| {
             let mut task = task(n, TaskState::Succeeded, Some(n as u64));
-            let origin =
-                Origin { schedule: names[of].clone(), tick_ms: n as u64, triggered: false, backfill: false };
+            let origin = Origin {
+                schedule: names[of].clone(),
+                tick_ms: n as u64,
+                triggered: false,
+                backfill: false,
+                repetition: false,
+            };
             task.spec.origin = Some(Box::new(origin));
             db.insert(task);
         };
@@ -482,6 +511,28 @@ mod tests {
         let mut db = replayed(&mut db);
         db.set_wall(10 * HOUR_MS);
         assert_eq!(db.by_key("nightly", &rule), Some((second, TaskState::Succeeded)));
+    }
+
+    #[test]
+    fn other_callers_cannot_evict_the_keys_of_a_webhook() {
+        let mut db = Database::default();
+        let owners = [["webhook:quiet"; 2].as_slice(), &["webhook:busy"; 30], &["user:ada"; 30]].concat();
+        for (owner, n) in owners.into_iter().zip(1_u64..) {
+            let mut task = task(n.into(), TaskState::Succeeded, Some(n));
+            task.spec.owner = Some(owner.into());
+            // A key that only looks like that of a delivery gains nothing.
+            task.spec.idempotency_key = Some(format!("webhook:{n}"));
+            db.insert(task);
+        }
+        let rule = Retention { count: 0, idempotency_count: 100, ..hours(1, 1) };
+        db.expire(&rule, 100, usize::MAX);
+        let mut db = replayed(&mut db);
+        let rule = Retention { idempotency_count: 10, ..rule };
+        db.expire(&rule, 100, usize::MAX);
+        let kept: Vec<_> = (1..=62).filter(|n| db.by_key(&format!("webhook:{n}"), &rule).is_some()).collect();
+        assert_eq!(kept, (1..=2).chain(25..=32).chain(53..=62).collect::<Vec<_>>());
+        db.expire(&rule, 2 * HOUR_MS, usize::MAX);
+        assert!(db.kept_keys.is_empty());
     }
 
     #[test]
