@@ -1,5 +1,6 @@
 //! Authenticates the caller of a request, and makes API calls with its rights.
 
+use std::future::pending;
 use std::time::{Duration, Instant};
 
 use access::Role;
@@ -20,11 +21,26 @@ use crate::server::Site;
 /// Cookie in which a browser keeps its bearer token after a login.
 pub(crate) const COOKIE: &str = "taskd-token";
 
+/// The lifetime of a stream whose user a proxy has authenticated. The proxy checks the session and reports
+/// the groups only when a request begins, so the browser has to reconnect.
+const SSO_STREAM_MAX: Duration = Duration::from_secs(60);
+
 /// The caller of a request, identified by its bearer token or else by the user that opened the connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller(pub(crate) Session);
 
 impl Caller {
+    /// Returns a future that completes when an open-ended response that begins now has to end.
+    pub(crate) fn stream_expiry(&self) -> impl Future<Output = ()> + use<> {
+        let timer = self.0.sso.as_ref().map(|_| tokio::time::sleep(SSO_STREAM_MAX));
+        async move {
+            match timer {
+                Some(timer) => timer.await,
+                None => pending().await,
+            }
+        }
+    }
+
     /// Checks that the caller has at least the reader role. API calls perform their own, more specific checks.
     ///
     /// # Errors

@@ -1,8 +1,5 @@
 //! `/v1/events`: the live event stream.
 
-use std::future::pending;
-use std::time::Duration;
-
 use axum::Extension;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
@@ -15,10 +12,6 @@ use crate::problem::ApiResult;
 use crate::read::QueryParams;
 use crate::server::Site;
 use crate::sse;
-
-/// The lifetime of a stream whose user a proxy has authenticated. The proxy checks the session and reports
-/// the groups only when a request begins, so the browser has to reconnect.
-const SSO_STREAM_MAX: Duration = Duration::from_secs(60);
 
 routes! {
     get "/v1/events" => listen;
@@ -59,9 +52,7 @@ async fn listen(
     caller.require_reader()?;
     let place = site.streams.begin()?;
     let last = sse::last_event_id(&headers);
-    let is_sso = caller.0.sso.is_some();
-    let expired =
-        async move { if is_sso { tokio::time::sleep(SSO_STREAM_MAX).await } else { pending().await } };
+    let expired = caller.stream_expiry();
     let listener = site.hub.listen(caller, last.map(str::to_owned).or(query.after));
     let events = stream::unfold((listener, place, site.ending), |(mut listener, place, ending)| async move {
         let events = tokio::select! {

@@ -3,6 +3,8 @@
 mod events;
 mod reader;
 
+use std::io;
+
 use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
@@ -85,15 +87,23 @@ async fn read(
     let place = follow.then(|| site.streams.begin()).transpose()?;
     site.activity.outlast_eof(follow);
     let input_ended = site.activity.input_ended.clone();
+    let expired = caller.stream_expiry();
     let mut reader = Reader::open(caller, id, attempt, follow, input_ended).await?;
     reader.seek(offset, tail).await?;
     let (attempt, offset) = (reader.attempt(), reader.offset());
     let position = [("taskd-attempt", attempt.to_string()), ("taskd-offset", offset.to_string())];
     // Without `follow`, the response is finite, so a shutdown does not interrupt it.
     let ending = if follow { site.ending } else { CancellationToken::new() };
-    let chunks = stream::unfold((reader, place, ending), |(mut reader, place, ending)| async move {
-        let chunk = reader.next(&ending).await?.map(|bytes| (bytes, reader.offset()));
-        Some((chunk, (reader, place, ending)))
+    let state = (reader, place, ending, Box::pin(expired));
+    let chunks = stream::unfold(state, move |(mut reader, place, ending, mut expired)| async move {
+        let next = tokio::select! {
+            biased;
+            // An error tells the client that the output is incomplete, so that it resumes.
+            () = &mut expired, if follow => Err(io::Error::other("the proxy has to check the session")),
+            next = reader.next(&ending) => next?,
+        };
+        let chunk = next.map(|bytes| (bytes, reader.offset()));
+        Some((chunk, (reader, place, ending, expired)))
     });
     if as_events {
         return Ok((position, sse::response(events::encode(attempt, offset, chunks))).into_response());

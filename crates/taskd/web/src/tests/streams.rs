@@ -36,15 +36,24 @@ async fn silent_streams_outlast_the_timeouts_of_proxies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_event_stream_of_a_proxys_user_ends_so_that_the_proxy_checks_the_session() {
-    let scene = Scene::new();
-    let mut client = scene.send("GET /v1/events\nauthorization: Bearer proxy", "").await;
-    let mut response = String::new();
-    tokio::time::timeout(Duration::from_secs(61), client.read_to_string(&mut response))
-        .await
-        .unwrap()
-        .unwrap();
-    assert!(response.contains(": keep-alive"), "{response}");
+async fn the_streams_of_a_proxys_user_end_so_that_the_proxy_checks_the_session() {
+    let mut scene = Scene::new();
+    scene.node.output =
+        Some(Arc::new(|| Some(Ok(OutputChunk { offset: 0, bytes: Vec::new(), complete: false }))));
+    let output = format!("/v1/tasks/{RUNNING}/output?follow=1");
+    // Interrupted output must not look complete.
+    for (path, accept, end) in [
+        ("/v1/events", EVENTS, "event: end"),
+        (&output, EVENTS, "event: end"),
+        (&output, "accept: text/plain", "\r\n0\r\n\r\n"),
+    ] {
+        let since = tokio::time::Instant::now();
+        let mut client = scene.send(&format!("GET {path}\n{accept}\nauthorization: Bearer proxy"), "").await;
+        let mut response = String::new();
+        let read = tokio::time::timeout(Duration::from_secs(61), client.read_to_string(&mut response));
+        read.await.unwrap().unwrap();
+        assert!(since.elapsed() >= Duration::from_secs(60) && !response.contains(end), "{response}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
