@@ -30,11 +30,25 @@ fn table(text: &str) -> Option<toml::Table> {
 /// Validates an access rules file.
 pub(super) fn check_access(output: Output, path: &Path) -> Result<Exit, Failure> {
     let file = path.display();
-    Rules::load(path).map_err(|error| Failure::new(Exit::Usage, text::with_causes(&error)))?;
-    output.finish(
-        || serde_json::json!({ "access_file": true, "warnings": [] }),
-        || format!("{file}: valid access rules; set access.file to this file on every node"),
-    )
+    let rules = Rules::load(path).map_err(|error| Failure::new(Exit::Usage, text::with_causes(&error)))?;
+    let summary = format!("{file}: valid access rules; set access.file to this file on every node");
+    report(output, "access_file", summary, &unusable_secrets(rules, None))
+}
+
+/// Returns a warning for each secret that a webhook cannot use. These are not errors, because the node starts
+/// anyway, and because the file may be meant for another machine.
+fn unusable_secrets(mut rules: Rules, task_secrets: Option<&Path>) -> Vec<String> {
+    let unusable = rules.webhooks_mut().read_secrets(task_secrets);
+    // Only the node's user should be able to read a secret.
+    unusable.iter().filter(|it| !it.is_permission_denied()).map(ToString::to_string).collect()
+}
+
+fn report(output: Output, kind: &str, summary: String, warnings: &[String]) -> Result<Exit, Failure> {
+    output.either(|| serde_json::json!({ kind: true, "warnings": warnings }), || summary)?;
+    if !output.is_json() {
+        warnings.iter().for_each(|line| output::eprint_line(&format!("taskd: {line}")));
+    }
+    Ok(Exit::Ok)
 }
 
 /// Checks a node's configuration file like `taskd serve --config`, but permits missing values that the command line can set.
@@ -63,12 +77,8 @@ pub(super) fn check(output: Output, path: &Path) -> Result<Exit, Failure> {
     let loaded = config::load(Some(path), &flags)
         .map_err(|error| Failure::new(Exit::Usage, format!("node configuration file {file}: {error}")))?;
     super::certificate_dates::check(&loaded)?;
-    output.either(
-        || serde_json::json!({ "node_file": true, "warnings": missing }),
-        || format!("{file}: valid node configuration file"),
-    )?;
-    if !output.is_json() {
-        missing.iter().for_each(|line| output::eprint_line(&format!("taskd: {line}")));
-    }
-    Ok(Exit::Ok)
+    let rules = loaded.access.file.as_deref().and_then(|file| Rules::load(file).ok());
+    let mut warnings: Vec<_> = missing.into_iter().map(str::to_owned).collect();
+    warnings.extend(unusable_secrets(rules.unwrap_or_default(), loaded.exec.secrets.as_deref()));
+    report(output, "node_file", format!("{file}: valid node configuration file"), &warnings)
 }

@@ -18,6 +18,9 @@ const BYTES_MAX: usize = 4 << 10;
 /// Upper bound on the entries of `exec.secrets` that are compared. Runners scan no more than these.
 const ENTRIES_MAX: usize = 4_096;
 
+/// Upper bound on a file of `exec.secrets` that is searched, in bytes. Runners reject larger ones.
+const TASK_SECRET_BYTES_MAX: usize = 64 << 10;
+
 /// The bytes of a secret.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Key(pub(super) Vec<u8>);
@@ -65,35 +68,42 @@ pub(super) enum Fault {
 impl Key {
     pub(super) fn read(path: &Path, scheme: Scheme, task_secrets: Option<&Path>) -> Result<Self, Fault> {
         let secret = read_line(path)?;
-        // Comparing the content finds the file itself, links in either direction, and copies.
-        let entries = task_secrets.and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten();
-        let mut files = entries.take(ENTRIES_MAX).flatten().map(|entry| entry.path());
-        if let Some(file) = files.find(|file| read_line(file).is_ok_and(|other| other == secret)) {
-            return Err(Fault::Requestable(file));
-        }
-        let bytes = match scheme {
-            Scheme::Github | Scheme::Gitlab => secret.into_bytes(),
+        let (text, bytes) = match scheme {
+            Scheme::Github | Scheme::Gitlab => (secret.as_str(), secret.as_bytes().to_vec()),
             Scheme::Standard => {
                 let encoded = secret.strip_prefix("whsec_").unwrap_or(&secret).trim_end_matches('=');
-                STANDARD_NO_PAD.decode(encoded).map_err(|_| Fault::NotBase64)?
+                (encoded, STANDARD_NO_PAD.decode(encoded).map_err(|_| Fault::NotBase64)?)
             }
         };
-        if bytes.len() < BYTES_MIN { Err(Fault::Short) } else { Ok(Self(bytes)) }
+        if bytes.len() < BYTES_MIN {
+            return Err(Fault::Short);
+        }
+        // Searching the content finds the file itself, links in either direction, copies and `env_file`s.
+        let entries = task_secrets.and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten();
+        let mut files = entries.take(ENTRIES_MAX).flatten().map(|entry| entry.path());
+        match files.find(|file| read_text(file, TASK_SECRET_BYTES_MAX).is_ok_and(|it| it.contains(text))) {
+            Some(file) => Err(Fault::Requestable(file)),
+            None => Ok(Self(bytes)),
+        }
     }
 }
 
 /// Returns the only line of a file, without a byte order mark and surrounding white space.
 fn read_line(path: &Path) -> Result<String, Fault> {
+    let text = read_text(path, BYTES_MAX)?;
+    let line = text.trim_start_matches('\u{feff}').trim();
+    if line.contains(char::is_control) { Err(Fault::NotText) } else { Ok(line.to_owned()) }
+}
+
+fn read_text(path: &Path, bytes_max: usize) -> Result<String, Fault> {
     // Opening a FIFO would block.
     if !fs::metadata(path).map_err(Fault::Io)?.is_file() {
         return Err(Fault::NotText);
     }
-    let text = text::read_utf8(path, BYTES_MAX).map_err(|error| match error {
+    text::read_utf8(path, bytes_max).map_err(|error| match error {
         Unreadable::Io(error) => Fault::Io(error),
         _ => Fault::NotText,
-    })?;
-    let line = text.trim_start_matches('\u{feff}').trim();
-    if line.contains(char::is_control) { Err(Fault::NotText) } else { Ok(line.to_owned()) }
+    })
 }
 
 #[cfg(test)]
@@ -132,6 +142,9 @@ mod tests {
         let read = |path: &Path| Key::read(path, Scheme::Github, Some(tasks.path()));
         read(file.path()).unwrap();
         assert!(matches!(read(&tasks.path().join("other")), Err(Fault::Requestable(_))));
+        fs::write(tasks.path().join("app.env"), format!("A=1\nHOOK='{SECRET}'\n")).unwrap();
+        assert!(matches!(read(file.path()), Err(Fault::Requestable(_))));
+        fs::remove_file(tasks.path().join("app.env")).unwrap();
         std::os::unix::fs::symlink(&file, tasks.path().join("link")).unwrap();
         assert!(matches!(read(file.path()), Err(Fault::Requestable(_))));
     }
