@@ -1,5 +1,6 @@
 //! The node's backend for the `web` crate: health checks, metrics and the guarded API for one HTTP connection.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::{BadToken, Caller, Opener, Verified};
@@ -107,6 +108,13 @@ impl Backend for HttpConnection {
         Box::pin(proxy::check(gate, proxied.max(self.proxied), has_token, async move {
             proxy::is_proxy(gate, &gate.caller(self.opener, self.origin).await, runs_proxy).await
         }))
+    }
+
+    fn peer(&self) -> Option<IpAddr> {
+        match self.origin {
+            Origin::Tcp { remote, .. } => Some(remote.ip()),
+            Origin::Unix { .. } | Origin::Other => None,
+        }
     }
 
     fn enter_webhook<'a>(

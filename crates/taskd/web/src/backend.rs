@@ -1,6 +1,7 @@
 //! The interface between the HTTP server and its node.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::{BadToken, Grants, Role, Verified};
@@ -25,6 +26,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns true if the connection uses TLS.
     fn is_encrypted(&self) -> bool;
+
+    /// Returns the address of the connection's peer, if it has one.
+    fn peer(&self) -> Option<IpAddr> {
+        None
+    }
 
     /// Returns the DNS names in the node's current certificates, in lower case. They may contain wildcards.
     fn certificate_names(&self) -> Vec<String> {

@@ -8,15 +8,18 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use harness::until;
 use nix::sys::signal::Signal;
+use proto::schedule::ScheduleOrder;
 use ring::hmac;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::http::ask_with;
+use crate::released::release::Release;
 use crate::support::nginx::Nginx;
-use crate::support::{Cluster, SOON, free_addresses};
+use crate::support::node::TASKD;
+use crate::support::{Cluster, SOON, free_addresses, run as run_cli};
 
 const MANUAL: &str = include_str!("../../../../../docs/guides/webhooks.md");
 const SECRET: &str = "the secret of the webhooks";
@@ -176,6 +179,8 @@ async fn a_delivery_starts_one_run_across_a_leader_change() {
     assert_eq!(site.run_count().await, 2);
 
     fs::write(site.path("fixed"), "").unwrap();
+    site.cli(&["job", "resume", &message]).await;
+    site.check(&message, "succeeded", "standard/", b"{}").await;
     site.cli(&["task", "retry", &push]).await;
     site.check(&push, "succeeded", "github/push", &body).await;
     assert_eq!(site.cluster.task(&push).await["spec"]["owner"], "webhook:github");
@@ -244,6 +249,14 @@ async fn an_unauthenticated_sender_starts_nothing_and_learns_nothing() {
     .await;
     let log = site.cluster.node("n1").log();
     assert!(log.contains("every task can request it"), "{log}");
+    fs::remove_file(site.path("encoded")).unwrap();
+    for (file, warning) in [
+        (site.cluster.node("n1").config_path(), "every task can request it"),
+        (&site.path("access.toml"), "webhook standard cannot use the secret"),
+    ] {
+        let ran = run_cli(&["config", "check", file.to_str().unwrap()]).await;
+        assert!(ran.code == 0 && ran.stderr.contains(warning), "{ran:?}");
+    }
     assert!([SECRET, NEW_SECRET].iter().all(|secret| !audit.contains(secret) && !log.contains(secret)));
 }
 
@@ -280,6 +293,20 @@ async fn a_rejected_delivery_can_be_repeated_and_a_secret_can_be_rotated() {
 }
 
 #[tokio::test]
+async fn a_ping_reports_mistakes_in_the_setup() {
+    let Some(site) = Site::start(1).await else { return };
+    let ping = async |body: &[u8]| site.deliver("github", &github(SECRET, "ping", body), body).await;
+    let (status, text) = ping(b"payload=%7B%7D").await;
+    assert!(status == 400 && text.contains("application/json"), "{status} {text}");
+    let rules = fs::read_to_string(site.path("access.toml")).unwrap();
+    fs::write(site.path("access.toml"), rules.replace("deploy", "deplyo")).unwrap();
+    site.cluster.node("n1").signal(Signal::SIGHUP);
+    let (status, text) =
+        until("the node has reloaded", SOON, async || Some(ping(b"{}").await).filter(|it| it.0 != 204)).await;
+    assert!(status == 404 && text.contains("deplyo"), "{status} {text}");
+}
+
+#[tokio::test]
 async fn bodies_count_against_the_task_log_and_a_purged_run_is_not_repeated() {
     let settings = [("tasks.log_bytes_budget", "8388608"), ("tasks.retention_age", "'1s'")];
     let Some(site) = Site::with(1, &settings).await else { return };
@@ -306,4 +333,65 @@ async fn bodies_count_against_the_task_log_and_a_purged_run_is_not_repeated() {
     })
     .await;
     assert_eq!(site.run("gitlab", &headers, &first, 200).await, run);
+}
+
+#[tokio::test]
+async fn an_archived_run_is_not_repeated_without_its_delivery() {
+    let archive = tempfile::tempdir().unwrap();
+    let url = format!("{:?}", archive.path());
+    let settings = [
+        ("archive.url", url.as_str()),
+        ("archive.flush_interval", "'100ms'"),
+        ("tasks.retention_age", "'1s'"),
+    ];
+    let Some(site) = Site::with(1, &settings).await else { return };
+    fs::write(site.path("fixed"), "").unwrap();
+    site.cli(&["cluster", "pause"]).await;
+    let first = site.run("gitlab", &gitlab(SECRET), b"1", 201).await;
+    let second = site.cli(&["job", "run", "deploy", "--again", &first]).await;
+    site.cli(&["cluster", "resume"]).await;
+    for run in [&first, second.trim()] {
+        until("the run is only in the archive", SOON, async || {
+            (site.cluster.task(run).await["archived"] == true).then_some(())
+        })
+        .await;
+        let ran = site.cluster.cli(&["job", "run", "deploy", "--again", run]).await;
+        assert!(ran.code != 0 && ran.stderr.contains("repeat it at its sender"), "{ran:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_schedule_cannot_obtain_the_delivery_of_a_run() {
+    let Some(site) = Site::start(1).await else { return };
+    let push = site.run("gitlab", &gitlab(SECRET), b"1", 201).await;
+    let task = json!({ "kind": "job", "payload": [], "rules": { "job": "deploy", "repeats": push } });
+    let spec = serde_json::from_value(json!({ "cron": "@yearly", "zone": "UTC", "task": task })).unwrap();
+    let client = client::Client::new(site.cluster.addresses().parse().unwrap());
+    let (name, id) = ("copy".parse().unwrap(), client::draw_schedule_id());
+    client.schedule_order(ScheduleOrder::Add { name, id, spec, replace: false }).await.unwrap();
+    let run = site.cli(&["schedule", "trigger", "copy"]).await;
+    site.check(run.trim(), "failed", "/", b"").await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "the released binary is for x86-64")]
+async fn a_delivery_is_rejected_until_an_upgrade_is_finished() {
+    let release = Release::all().into_iter().find(|release| release.level() == 6).unwrap();
+    let Some(old) = release.program_or_skip() else { return };
+    let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).remove(0));
+    let [rules, secret] = ["access.toml", "secret"].map(|name| dir.path().join(name));
+    fs::write(&secret, SECRET).unwrap();
+    let table = format!("webhook.push = {{ job = 'deploy', scheme = 'gitlab', secret_file = {secret:?} }}");
+    fs::write(&rules, format!("operator = 'user:*'\n{table}")).unwrap();
+    let mut cluster = Cluster::embedded(|config| config.set_quoted("http.listen", &address));
+    cluster.node_mut("n1").program = old;
+    cluster = cluster.started().await;
+    let node = cluster.node_mut("n1");
+    assert!(node.stop().await.0.success());
+    node.program = TASKD.into();
+    node.configure(|config| config.set_quoted("access.file", &rules)).unwrap();
+    let _cluster = cluster.started().await;
+    let headers = format!("Content-Length: 0\r\n{}", gitlab(SECRET).concat());
+    let (status, text) = response(open(&address, "push", &headers, b"").await).await;
+    assert!(status == 409 && text.contains("finish-upgrade"), "{status} {text}");
 }

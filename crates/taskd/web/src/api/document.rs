@@ -273,6 +273,8 @@ fn each_route_matches_its_documentation() {
         let operation = &document["paths"][route.path][route.verb];
         let name = format!("{} {}", route.verb, route.path);
         assert!(operation.is_object(), "{name} is documented with another method or path");
-        assert_eq!(operation.get("requestBody").is_some(), route.body.is_some(), "the body of {name}");
+        // A delivery is read before its caller is known, so it has no rule.
+        let has_body = route.body.is_some() || route.path.starts_with("/v1/webhooks/");
+        assert_eq!(operation.get("requestBody").is_some(), has_body, "the body of {name}");
     }
 }

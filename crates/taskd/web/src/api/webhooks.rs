@@ -17,7 +17,7 @@ use proto::job::JobName;
 use proto::webhook::{self, BODY_BYTES_MAX, Delivery, DeliveryRequest};
 
 use super::route::routes;
-use super::{WRITE_WITHIN, submit};
+use super::{READ_WITHIN, WRITE_WITHIN, submit};
 use crate::backend::Session;
 use crate::caller::Caller;
 use crate::problem::{ApiResult, Problem};
@@ -46,21 +46,28 @@ async fn deliver(request: Request) -> ApiResult<Response> {
     let (parts, body) = request.into_parts();
     let site = Site::of(&parts)?.clone();
     let name = parts.uri.path().rsplit('/').next().unwrap_or_default().to_owned();
-    let admitted = Box::pin(async {
-        let (session, verified, body) = verify(&site, name.clone(), parts, receive(body).await?).await?;
-        // From here on, the body counts like that of any authenticated caller.
-        let reservation = site.budgets.of(None).reserve(&session.who, body.len()).await?;
-        Ok((session, verified, body, reservation))
-    });
-    let (session, Verified { job, digest, event, is_ping }, body, _reservation) =
-        site.intake.run(admitted).await?;
-    if is_ping {
-        return Ok(StatusCode::NO_CONTENT.into_response());
-    }
+    let check = |body| verify(&site, name.clone(), parts, body);
+    let (session, Verified { job, digest, event, is_ping }, body) =
+        Box::pin(site.intake.run(site.backend.peer(), receive(body), check)).await?;
     let job = job.parse::<JobName>().map_err(|error| Problem::invalid(error.to_string()))?;
+    if is_ping {
+        return ping(&Caller(session), job, &body).await;
+    }
+    let waiting = site.intake.hold(&session.who, body.len())?;
+    let _reservation = site.budgets.of(None).reserve(&session.who, body.len()).await?;
+    drop(waiting);
     let delivery = Delivery { webhook: name, event: event.filter(|event| webhook::is_label(event)), body };
     let request = Box::new(DeliveryRequest { id: draw_id(), job, digest, delivery });
     submit::respond(Caller(session).call(WRITE_WITHIN, call::deliver_webhook(request)).await?, None)
+}
+
+/// Responds to GitHub's test of a new webhook with the mistakes that would make the first real event fail.
+async fn ping(caller: &Caller, job: JobName, body: &[u8]) -> ApiResult<Response> {
+    if body.starts_with(b"payload=") {
+        return Err(Problem::invalid("the delivery is a form: select the content type application/json"));
+    }
+    caller.call(READ_WITHIN, call::jobs(Some(job))).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Reads a body. Its memory grows only as data arrives, because the declared length proves nothing.

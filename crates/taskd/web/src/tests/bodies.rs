@@ -34,6 +34,7 @@ async fn every_route_checks_the_role_and_the_size_before_it_reads_a_body() {
             let (least, bytes_max) = match path.split('/').skip(2).collect::<Vec<_>>()[..] {
                 // Uploads have tests of their own.
                 ["values"] => continue,
+                ["webhooks", _] => (0, MIB),
                 ["login" | "logout"] => (0, 4 << 10),
                 ["tasks"] | ["tasks", "{id}"] | ["messages", _] => (2, 8 * MIB),
                 ["tasks", _, "signals" | "messages", _] => (2, 64 << 10),

@@ -21,6 +21,9 @@ use crate::guard::gate::Mode;
 use crate::guard::rights::Rights;
 use crate::guard::{grants, redact, signals};
 
+/// Upper bound on the chain of repetitions that is followed to the first run.
+const REPETITIONS_MAX: usize = 32;
+
 impl<S> Guard<S>
 where
     S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone,
@@ -106,6 +109,8 @@ where
                         authorize::schedule(&self.permit(rights), &spec.task)?;
                     }
                     spec.task.owner = owner(&self.connection.caller);
+                    // Its runs would receive the delivery of that run without the checks of `repeat`.
+                    spec.task.rules.iter_mut().for_each(|rules| rules.repeats = None);
                 }
             }
             ApiRequest::Backfill { name, request, .. } if role < Role::Operator => {
@@ -227,12 +232,16 @@ where
         Ok(())
     }
 
-    /// Checks that the webhook `name` only starts its own job, under its own name.
+    /// Checks that the webhook `name` only starts its own job under its own name, or looks that job up.
     fn admit_webhook(&self, name: &str, request: &ApiRequest) -> Result<(), ApiError> {
-        if let ApiRequest::DeliverWebhook { request, .. } = request
-            && request.delivery.webhook == name
-            && self.gate.mode().webhooks().job(name) == Some(request.job.as_str())
-        {
+        let job = match request {
+            ApiRequest::DeliverWebhook { request, .. } if request.delivery.webhook == name => {
+                Some(&request.job)
+            }
+            ApiRequest::Jobs { name: job, .. } => job.as_ref(),
+            _ => None,
+        };
+        if job.is_some_and(|job| self.gate.mode().webhooks().job(name) == Some(job.as_str())) {
             return Ok(());
         }
         Err(ApiError::forbidden(format!("permission denied: {} can only start its job", self.who())))
@@ -355,7 +364,7 @@ where
         if repeated.rules().job != spec.rules().job {
             return Err(ApiError::new(ApiErrorKind::Invalid, format!("task {run} is not a run of this job")));
         }
-        if archived && proto::webhook::has_started(&repeated) {
+        if archived && self.had_delivery(context, &repeated).await? {
             let message = format!("the delivery of run {run} is no longer stored; repeat it at its sender");
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
@@ -372,9 +381,24 @@ where
                 spec.rules.get_or_insert_default().limits.clone_from(&repeated.rules().limits);
             }
         }
-        spec.origin = repeated.origin.map(|origin| Box::new(Origin { backfill: true, ..*origin }));
+        spec.origin =
+            repeated.origin.map(|origin| Box::new(Origin { backfill: true, repetition: true, ..*origin }));
         spec.nominal = repeated.nominal;
         Ok(())
+    }
+
+    /// Returns true if a webhook has started `run`, or a run that it repeats directly or indirectly.
+    async fn had_delivery(&self, context: Context, run: &TaskSpec) -> Result<bool, ApiError> {
+        let mut run = run.clone();
+        for _ in 0..REPETITIONS_MAX {
+            // A webhook never starts the run of a schedule.
+            let Some(earlier) = run.rules().repeats.filter(|_| run.origin.is_none()) else { break };
+            run = match self.task(context, &earlier.to_string()).await {
+                Err(error) if error.kind == ApiErrorKind::NotFound => break,
+                found => found?.spec,
+            };
+        }
+        Ok(proto::webhook::has_started(&run))
     }
 
     /// Returns the task with this ID or prefix if it belongs to the caller.
