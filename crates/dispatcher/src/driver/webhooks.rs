@@ -3,7 +3,7 @@
 use proto::api::{ApiError, Submission, Submitted};
 use proto::level::Feature;
 use proto::webhook::{Delivery, DeliveryRequest};
-use task_engine::{Engine, Now, Rejection};
+use task_engine::{Annotation, Engine, Now, Rejection};
 use task_store::{Database, record_bytes};
 
 use super::Driver;
@@ -44,7 +44,7 @@ fn submit(
     let submitted = engine.submit(now, vec![(run, None)], room).pop()?;
     if let Submitted::Accepted { id } = submitted {
         *room = room.saturating_sub(bytes);
-        engine.control().put_delivery(id, delivery);
+        engine.control().annotate(id, Annotation::Delivery(delivery.clone()));
     }
     Some(submitted)
 }

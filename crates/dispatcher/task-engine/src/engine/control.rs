@@ -10,6 +10,7 @@ use placement::Now;
 use proto::api::ApiError;
 use proto::job::{Job, JobName};
 use proto::task::{TaskSpec, TaskState};
+use proto::webhook::Delivery;
 use proto::worker::TaskError;
 use proto::{NodeId, TaskId};
 use rand::RngExt;
@@ -72,6 +73,7 @@ impl Control<'_> {
             Annotation::Error(error) => db.note_returned(id, error.map(Returned::error)),
             Annotation::Output(tail) => db.put_entry(Owner::Task(id), TAIL, &tail),
             Annotation::OutputLine(line) => _ = db.change(id, |task| task.set_output_line(0, Some(&line))),
+            Annotation::Delivery(delivery) => db.put_delivery(id, &delivery),
             Annotation::Triggered => {
                 db.change(id, |task| task.spec.origin.iter_mut().for_each(|it| it.triggered = true));
             }
@@ -203,6 +205,8 @@ pub enum Annotation {
     Output(String),
     /// The line of output that explains the failure of a run.
     OutputLine(String),
+    /// Stores the delivery of a webhook with the run that it has just started.
+    Delivery(Delivery),
     /// Marks a schedule's task as manually triggered, so that it is no evidence that its tick has passed.
     Triggered,
     /// Records that the hook and the callback of a failed task exist, or cannot be created.

@@ -5,7 +5,6 @@ use placement::{Now, Timer};
 use proto::TaskId;
 use proto::level::Feature;
 use proto::task::TaskState;
-use proto::webhook::Delivery;
 use task_store::{Task, TaskEvent, Transition};
 
 use super::Control;
@@ -85,11 +84,6 @@ impl Control<'_> {
             let step = task.spec.rules.as_mut().and_then(|rules| rules.step.as_mut());
             step.into_iter().for_each(|of| of.round = round);
         });
-    }
-
-    /// Stores the delivery of a webhook with the run that it has just started.
-    pub fn put_delivery(&mut self, run: TaskId, delivery: &Delivery) {
-        self.0.db.put_delivery(run, delivery);
     }
 
     /// Finishes a run that has no unfinished steps.
