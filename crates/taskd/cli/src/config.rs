@@ -12,6 +12,7 @@ use coord::LeaseTiming;
 use node::config::Coordination;
 use proto::api::ApiErrorKind;
 use proto::config::ConfigChange;
+use proto::level::Feature;
 use proto::message::ConfigSection;
 use proto::operate::QuotaView;
 use proto::schedule::ScheduleView;
@@ -99,6 +100,7 @@ async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, F
         preview.unwrap_or_else(|error| compare_texts(&now, &new, &error))
     };
     warnings.extend(workload_warnings(&new));
+    warnings.extend(nominal_time_warning(client, &new).await);
     output.either(
         || {
             let mut document =
@@ -182,6 +184,7 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
     };
     let mut applied = applied.map_err(|error| Failure::from(error).look("taskd config history"))?;
     applied.warnings.extend(workload_warnings(&new));
+    applied.warnings.extend(nominal_time_warning(client, &new).await);
     output.either(
         || json(&applied),
         || match (applied.changes.as_slice(), Some(applied.revision) == expected) {
@@ -226,6 +229,24 @@ fn print_pending(output: Output, pending: Option<&str>) {
 /// Returns the warnings about jobs and schedules that follow from the file alone.
 fn workload_warnings(config: &ClusterConfig) -> Vec<String> {
     [config.job_warnings(), config.command_warnings()].concat()
+}
+
+/// Warns if a command reads the nominal time while an older node can become the leader. That leader would
+/// not set the variable, which could turn `/backup/$TASKD_DATE` into the parent directory.
+async fn nominal_time_warning(client: &Client, config: &ClusterConfig) -> Option<String> {
+    let steps = config.workload.jobs.values().flat_map(|job| &job.steps).map(|step| &step.task);
+    let mut tasks = steps.chain(config.workload.schedules.values().map(|it| &it.spec.task));
+    let variable = tasks.find_map(|task| {
+        let payload = String::from_utf8_lossy(&task.payload);
+        ["TASKD_DATE", "TASKD_LOCAL_TIME", "TASKD_TZ"].into_iter().find(|name| payload.contains(name))
+    })?;
+    let level = client.status().await.ok()?.level.unwrap_or(1);
+    (!Feature::DateParameters.is_available_at(level)).then(|| {
+        format!(
+            "a command reads {variable}, which is not set while a node before 0.7 leads; upgrade all nodes, and \
+             run taskd cluster finish-upgrade"
+        )
+    })
 }
 
 /// Prints warnings about settings that are valid but probably unintended.

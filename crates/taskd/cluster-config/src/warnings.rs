@@ -1,5 +1,6 @@
 //! Warnings about commands that are valid but probably do not work as intended.
 
+mod shell_syntax;
 mod ssh;
 mod variables;
 
@@ -62,7 +63,7 @@ fn warnings(task: &TaskSpec, scope: Scope<'_>) -> Vec<(&'static str, String)> {
         ("command", unfilled(command.argv.iter().map(String::as_str), scope, has_braces)),
         ("env", unfilled(command.env.values().map(String::as_str), scope, false)),
         ("cwd", unfilled(command.cwd.as_deref(), scope, false)),
-        ("command", variables::in_arguments(&command)),
+        ("command", variables::in_arguments(&command).or_else(|| shell_syntax::in_arguments(&command.argv))),
         ("env", variables::in_environment(&command)),
         ("cwd", variables::in_directory(&command)),
         ("command", outside),
@@ -204,6 +205,24 @@ mod tests {
             ("['a', 'x$', '$1', '$$HOME', 'US$5', '$é', '${', '${é}']", ""),
             ("['a']\nenv = { A = 'pa$WORD', B = '$2b$12$ABC', LD_LIBRARY_PATH = '$ORIGIN/lib' }", ""),
             ("['git', 'pull']\nenv.GIT_SSH_COMMAND = 'ssh -i $HOME/key'", ""),
+        ];
+        check("[schedule.s]\ncron = '@daily'\ncommand", &rows);
+    }
+
+    #[test]
+    fn shell_syntax_without_a_shell_is_reported() {
+        let rows = [
+            ("['tar', 'czf', '/b/$(date +%F).tgz', '/etc']", "schedule.s.command: $(...) has no effect"),
+            ("['backup', '>', '/dev/null']", "> has no effect"),
+            ("['backup', '>/dev/null', '2>&1']", ">/dev/null has no effect"),
+            ("['sudo', 'backup', '&&', 'report']", "&& has no effect"),
+            ("['pg_dump shop | gzip']", "| has no effect"),
+            ("['ls', '~/data']", "~ has no effect"),
+            ("['sh', '-c', 'a $(date) > ~/b && c | d']", ""),
+            ("['/opt/My App/run', 'a > b', 'a|b', '>=1.2', ';']", ""),
+            ("['make', 'OUT=$(DIR)/a']", ""),
+            ("['cut', '-d', '|', '-f1', 'file']", ""),
+            ("['watch', 'a', '|', 'b']", ""),
         ];
         check("[schedule.s]\ncron = '@daily'\ncommand", &rows);
     }

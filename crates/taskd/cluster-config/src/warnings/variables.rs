@@ -11,7 +11,7 @@ const COMMON: [&str; 8] = ["PATH", "HOME", "USER", "LOGNAME", "HOSTNAME", "PWD",
 const OF_LINKER: [&str; 3] = ["ORIGIN", "LIB", "PLATFORM"];
 
 /// The programs that give `$NAME` a meaning in arguments that are otherwise data.
-const EXPANDING: [&str; 10] =
+pub(super) const EXPANDING: [&str; 10] =
     ["envsubst", "jq", "yq", "gh", "systemd-run", "ansible", "ansible-playbook", "grep", "rg", "watch"];
 
 /// The endings of the names of variables whose values a shell evaluates.
