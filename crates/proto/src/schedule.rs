@@ -157,6 +157,9 @@ pub struct Origin {
     /// It becomes false when the run succeeds as a repetition of the schedule's latest run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backfill: bool,
+    /// Whether a client has started the run to repeat an earlier one. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repetition: bool,
 }
 
 /// The local date and time that a run is for. It does not depend on when the run starts.
@@ -290,9 +293,10 @@ pub struct RecentRun {
     /// The final state of the task.
     pub state: TaskState,
     /// The start time of the last attempt according to the leader's clock, or the finish time if the task never started, in Unix
-    /// milliseconds.
+    /// milliseconds. For a job, it is the finish time minus `took_ms`.
     pub at_ms: u64,
-    /// The duration of the last attempt, in milliseconds. Not set if the task never started.
+    /// The duration of the last attempt, or the time for which steps ran in a job's last round, in
+    /// milliseconds. Not set if the task never started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
 }
@@ -328,8 +332,8 @@ pub struct Run {
     pub state: TaskState,
     /// The time at which the task finished, in Unix milliseconds.
     pub ended_ms: u64,
-    /// The duration of the last attempt, or of a job's last round, in milliseconds. It excludes the wait for
-    /// the start. Not set if the task never started, or by releases before 0.7.0.
+    /// The duration of the last attempt, or the time for which steps ran in a job's last round, in
+    /// milliseconds. Not set if the task never started, or by releases before 0.7.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
     /// The node that ran the last attempt, if any.

@@ -87,7 +87,8 @@ impl Notices {
             let is_unclean = task.run.as_ref().is_some_and(|run| run.skips_cleanup) && task.note.is_some();
             let has_failed = state.is_failure() || is_unclean;
             // A ping for a past tick would report a schedule as healthy whose regular runs fail.
-            let has_succeeded = state == TaskState::Succeeded && !task.is_backfill();
+            let has_succeeded =
+                state == TaskState::Succeeded && !task.is_backfill() && !engine.db().is_superseded(task);
             if !is_routed || !has_failed && !has_succeeded {
                 continue;
             }

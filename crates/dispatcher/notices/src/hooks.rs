@@ -128,6 +128,7 @@ fn create_hook(
     }
     let payload = serde_json::to_vec(&payload).map_err(|error| HookError::Encode(error.to_string()))?;
     let mut spec = TaskSpec::new(task_spec::EXEC, payload);
+    spec.nominal = task_engine::nominal_time(engine.db(), task).map(Box::new);
     // The hook of a job's step comes from the configuration, which the run's owner may not be allowed to read.
     let is_configured = task.step_of().is_some_and(|step| step.job.is_some());
     spec.owner = own.and(task.spec.owner.clone()).filter(|_| !is_configured);

@@ -206,7 +206,12 @@ pub(crate) fn scope_of(engine: &Engine, task: &Task) -> Scope {
 
 pub(crate) fn task_notice(engine: &Engine, event: Event, task: &Task, scope: &Scope, reason: &str) -> Notice {
     let name = || format!("task {}", label(task));
-    let series = scope.series().map(|it| if task.is_backfill() { format!("backfill of {it}") } else { it });
+    let prefix = match (task.is_backfill(), task.is_repetition()) {
+        (false, _) => "",
+        (true, false) => "backfill of ",
+        (true, true) => "repetition of ",
+    };
+    let series = scope.series().map(|series| format!("{prefix}{series}"));
     Notice {
         task: Some(task.id()),
         schedule: scope.schedule.clone(),

@@ -35,8 +35,13 @@ fn leader(log: &mut Log) -> (Engine, Notices) {
 /// Creates and finishes a schedule's task that has a hook.
 fn finish(engine: &mut Engine, tick_ms: u64, state: TaskState) {
     let mut spec = TaskSpec::new("noop", vec![]);
-    spec.origin =
-        Some(Box::new(Origin { schedule: "s".parse().unwrap(), tick_ms, triggered: false, backfill: false }));
+    spec.origin = Some(Box::new(Origin {
+        schedule: "s".parse().unwrap(),
+        tick_ms,
+        triggered: false,
+        backfill: false,
+        repetition: false,
+    }));
     spec.rules.get_or_insert_default().on_failure = Some("page".to_owned());
     let id = TaskId::from_u128(engine.control().random_id());
     engine.control().create(NOW, id, spec);

@@ -14,6 +14,7 @@ use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now, cause_of};
 use task_store::{RunRecord, Task};
 
+use crate::duration::busy_ms;
 use crate::inputs::job_result;
 use crate::load::{record_of, restore, timeout_ms};
 use crate::{Active, Runs};
@@ -41,13 +42,16 @@ impl Runs {
         active: Active,
         end: End,
     ) {
-        let Some(record) = engine.db().get(id).map(record_of) else { return };
+        let Some(task) = engine.db().get(id) else { return };
+        let record = record_of(task);
+        // Steps can be purged before their run, so the duration has to be stored.
+        let busy_ms = task.spec.origin.as_ref().and_then(|_| busy_ms(engine.db(), task));
         let left_in_effect = left_in_effect(active.runs());
         if left_in_effect.is_some() {
             self.leftovers.insert(id);
         }
-        if record.left_in_effect != left_in_effect {
-            engine.annotate(id, Annotation::Round(Box::new(RunRecord { left_in_effect, ..record })));
+        if record.left_in_effect != left_in_effect || record.busy_ms != busy_ms {
+            engine.annotate(id, Annotation::Round(Box::new(RunRecord { busy_ms, left_in_effect, ..record })));
         }
         conclude(engine, now, id, active, end);
     }

@@ -21,6 +21,7 @@
 mod active;
 mod configure;
 mod context;
+mod duration;
 mod finish;
 mod gates;
 mod inputs;

@@ -6,7 +6,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::backfill::{OriginalRun, Repetition};
 use proto::level::Feature;
 use proto::placement::NODE_LABEL;
-use proto::schedule::{Overlap, ScheduleDone, ScheduleName};
+use proto::schedule::{Origin, Overlap, ScheduleDone, ScheduleName};
 use proto::task::TaskSpec;
 use task_engine::{Control, Engine, Now, invalid};
 use task_store::{Schedule, Task};
@@ -43,7 +43,7 @@ impl Schedules {
         };
         check_manual_start(engine, schedule)?;
         let mut spec = run_spec(schedule, origin.tick_ms);
-        spec.origin.iter_mut().for_each(|it| it.triggered = origin.triggered);
+        spec.origin = Some(Box::new(Origin { backfill: true, repetition: true, ..origin }));
         spec.nominal = nominal;
         if !is_reboot(schedule) {
             check_no_other_repetition(engine, schedule)?;

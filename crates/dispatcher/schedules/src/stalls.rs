@@ -213,7 +213,8 @@ impl Schedules {
             let runs = engine.db().last_runs(schedule.name()).take(RUNS_MAX);
             let took = runs
                 .filter(|run| run.state() == TaskState::Succeeded)
-                .filter_map(|run| run.as_recent_run()?.took_ms);
+                // Unlike the reported duration, this includes the waits between steps.
+                .filter_map(|run| Some(run.finished_ms?.saturating_sub(run.started_ms()?)));
             run.spec.run_timeout_ms.unwrap_or_else(|| took.max().unwrap_or(0).saturating_mul(HUNG_FACTOR))
         };
         let is_long = |since_ms: u64| {

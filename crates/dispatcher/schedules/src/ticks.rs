@@ -341,8 +341,13 @@ pub(crate) fn tick_spec(schedule: &Schedule, tick_ms: u64, triggered: bool) -> T
     // Unless the caller sets it, the engine derives it from the origin.
     spec.nominal = None;
     spec.name.get_or_insert_with(|| format!("{}@{}", schedule.name(), cron::rfc3339(tick_ms)));
-    spec.origin =
-        Some(Box::new(Origin { schedule: schedule.name().clone(), tick_ms, triggered, backfill: false }));
+    spec.origin = Some(Box::new(Origin {
+        schedule: schedule.name().clone(),
+        tick_ms,
+        triggered,
+        backfill: false,
+        repetition: false,
+    }));
     spec
 }
 

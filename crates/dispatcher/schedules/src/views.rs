@@ -123,8 +123,7 @@ impl Schedules {
     /// the schedule is stalled, because a short queue is normal.
     pub fn ticks_since_success(&self, engine: &Engine, now: Now, schedule: &Schedule) -> u64 {
         let progress = &schedule.progress;
-        let runs = engine.db().schedule_results(schedule.name()).take(RUNS_MAX);
-        let failed = runs.take_while(|(run, _)| run.state != TaskState::Succeeded).count() as u64;
+        let failed = failures_since_success(engine, schedule.name());
         // These ticks were skipped for a task that is still running. Once it has finished, its outcome counts instead.
         let skipped = self.ticks_skipped(engine, schedule);
         let stalled = self.reported_stall(engine, now, schedule);
@@ -132,6 +131,17 @@ impl Schedules {
         let missed = progress.last.is_some_and(|tick| tick.end == proto::schedule::TickEnd::Missed);
         failed + skipped + waiting + u64::from(missed)
     }
+}
+
+/// Counts the unsuccessful runs since the latest success. A retry of an earlier run can finish among them.
+fn failures_since_success(engine: &Engine, name: &ScheduleName) -> u64 {
+    let mut runs = engine.db().schedule_results(name).take(RUNS_MAX).map(|(run, _)| run).peekable();
+    if runs.peek().is_none_or(|result| result.state == TaskState::Succeeded) {
+        return 0;
+    }
+    let (successes, failures): (Vec<_>, Vec<_>) = runs.partition(|run| run.state == TaskState::Succeeded);
+    let success_ms = successes.iter().map(|run| run.tick_ms).max();
+    failures.iter().filter(|run| Some(run.tick_ms) > success_ms).count().max(1) as u64
 }
 
 fn recent_runs(engine: &Engine, name: &ScheduleName) -> Vec<RecentRun> {

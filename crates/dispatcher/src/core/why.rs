@@ -73,6 +73,9 @@ impl Core {
         let advice = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         let outdated = self.outdated(task);
+        if outdated.is_none() {
+            reason.push_str(&self.repair_clause(task));
+        }
         Why {
             id: task.id(),
             state: task.state(),
@@ -248,8 +251,11 @@ impl Core {
     /// Returns a trailing clause that names the schedule and the tick that created a task, or an empty string if there are none.
     fn origin_clause(&self, task: &Task) -> String {
         let Some(origin) = task.spec.origin.as_deref() else { return String::new() };
-        let Origin { schedule: name, tick_ms, triggered, backfill } = origin;
+        let Origin { schedule: name, tick_ms, triggered, backfill, .. } = origin;
         let tick = cron::rfc3339(*tick_ms);
+        if task.is_repetition() {
+            return format!("; repetition of schedule {name} for {tick}");
+        }
         if *backfill {
             return format!("; backfill of schedule {name} for {tick}");
         }

@@ -410,6 +410,7 @@ async fn what_cannot_be_is_refused_and_what_has_no_room_comes_later() {
         tick_ms: 1,
         triggered: false,
         backfill: false,
+        repetition: false,
     }));
     match term.handle.submit(vec![forged]).await.expect("answered").pop() {
         Some(Submitted::Refused(error)) => assert!(error.message.contains("origin"), "{error}"),

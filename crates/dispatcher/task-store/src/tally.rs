@@ -135,8 +135,13 @@ mod tests {
         db.insert(task(1, Cancelled, Some(1)));
         for (id, triggered, state) in [(2, false, Succeeded), (3, false, Failed), (4, true, Failed)] {
             let mut run = task(id, Queued, None);
-            run.spec.origin =
-                Some(Box::new(Origin { schedule: name.clone(), tick_ms: 1, triggered, backfill: false }));
+            run.spec.origin = Some(Box::new(Origin {
+                schedule: name.clone(),
+                tick_ms: 1,
+                triggered,
+                backfill: false,
+                repetition: false,
+            }));
             db.insert(run);
             db.change(TaskId::from_u128(id), |run| run.finish(state, 2));
             db.change(TaskId::from_u128(id), |_| ());

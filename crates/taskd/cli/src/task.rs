@@ -98,8 +98,12 @@ fn describe(task: &TaskView, large_payload: Option<String>, large_result: Option
     if let Some(origin) = &spec.origin {
         let (how, at) =
             (if origin.triggered { "triggered at" } else { "scheduled for" }, date(origin.tick_ms));
-        let backfill = if origin.backfill { " (backfill)" } else { "" };
-        rows.push(("schedule", format!("{}, {how} {at}{backfill}", origin.schedule)));
+        let label = match (origin.repetition, origin.backfill) {
+            (true, _) => " (repetition)",
+            (false, true) => " (backfill)",
+            (false, false) => "",
+        };
+        rows.push(("schedule", format!("{}, {how} {at}{label}", origin.schedule)));
     }
     rows.extend(spec.nominal.as_ref().map(|nominal| ("nominal time", nominal.to_string())));
     if let Some(step) = &spec.rules().step {

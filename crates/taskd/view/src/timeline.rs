@@ -96,11 +96,12 @@ impl Timeline {
         let mut events = Vec::new();
         let mut add = |place: Place, event: Event| events.push((place, event));
         let origin = task.spec.origin.as_deref().map(|origin| {
-            format!(
-                "{} schedule {}",
-                if origin.backfill { "as a backfill of" } else { "by" },
-                origin.schedule
-            )
+            let how = match (origin.repetition, origin.backfill) {
+                (true, _) => "as a repetition of",
+                (false, true) => "as a backfill of",
+                (false, false) => "by",
+            };
+            format!("{how} schedule {}", origin.schedule)
         });
         let step =
             task.spec.rules().step.as_deref().map(|of| format!("as step {} of run {}", of.step, of.run));

@@ -78,7 +78,7 @@ impl Engine {
             return Err(format!("schedule {name} no longer runs this job; start a new run instead"));
         };
         // A regular run would wait for all repetitions.
-        let other = self.db.unfinished_backfills(name).find(|it| it.spec.rules().repeats.is_some());
+        let other = self.db.unfinished_backfills(name).find(|it| it.is_repetition());
         match other.filter(|_| schedule.spec.overlap != proto::schedule::Overlap::Allow) {
             Some(other) => Err(format!(
                 "run {} is already repeating a run of schedule {name}; wait for it, or use taskd schedule backfill",

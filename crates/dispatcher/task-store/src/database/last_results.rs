@@ -5,6 +5,9 @@
 //!
 //! **Invariant:** only regular runs are results of a schedule. A repetition of its latest run becomes regular
 //! in the change that records its success, so notices, metrics, retention and the archive need no rule for it.
+//!
+//! The result is the run that finished last, except that a retry displaces neither a run with a later tick nor,
+//! if it fails, a repetition.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -39,25 +42,84 @@ type ScheduleRun = (Run, RecentRun);
 
 #[derive(Debug, Default)]
 pub(super) struct LastResults {
-    /// All retained, finished tasks of schedules.
-    finished: BTreeSet<(ScheduleName, End)>,
+    /// The retained, finished tasks of schedules that were not retried, each with its tick.
+    finished: BTreeSet<(ScheduleName, End, u64)>,
+    /// Those that were retried.
+    retried: BTreeSet<(ScheduleName, Retried)>,
     is_stored: bool,
+}
+
+/// A finished run that was retried. Of two runs, the greater one takes precedence as the result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Retried {
+    tick_ms: u64,
+    has_succeeded: bool,
+    end: End,
+}
+
+impl Retried {
+    fn of(task: &Task, tick_ms: u64, end: End) -> Self {
+        Self { tick_ms, has_succeeded: task.state() == TaskState::Succeeded, end }
+    }
+
+    /// Returns true if the run can displace one that was not retried, and has this tick.
+    const fn can_displace(&self, tick_ms: u64) -> bool {
+        self.tick_ms > tick_ms || self.tick_ms == tick_ms && self.has_succeeded
+    }
 }
 
 impl LastResults {
     /// Updates the index after a task's finish time has changed. `None` is an unfinished or absent task.
     pub(super) fn moved(&mut self, task: &Task, from_ms: Option<u64>, to_ms: Option<u64>) {
         let Some(origin) = task.regular_origin() else { return };
-        let key = |ms: u64| (origin.schedule.clone(), (ms, task.id));
-        if let Some(ms) = from_ms {
-            self.finished.remove(&key(ms));
+        let (name, tick_ms) = (&origin.schedule, origin.tick_ms);
+        if let Some(end) = from_ms.map(|ms| (ms, task.id)) {
+            self.finished.remove(&(name.clone(), end, tick_ms));
+            // The task's state may already have changed.
+            for has_succeeded in [false, true] {
+                self.retried.remove(&(name.clone(), Retried { tick_ms, has_succeeded, end }));
+            }
         }
-        self.finished.extend(to_ms.map(key));
+        match to_ms.map(|ms| (ms, task.id)) {
+            Some(end) if task.was_retried() => {
+                _ = self.retried.insert((name.clone(), Retried::of(task, tick_ms, end)))
+            }
+            Some(end) => _ = self.finished.insert((name.clone(), end, tick_ms)),
+            None => {}
+        }
     }
 
-    fn latest(&self, name: &ScheduleName) -> Option<End> {
-        let last = (name.clone(), (u64::MAX, TaskId::from_u128(u128::MAX)));
-        self.finished.range(..=last).next_back().filter(|(it, _)| it == name).map(|(_, end)| *end)
+    /// Returns the run that is a schedule's result, among the retained ones, the `summaries` of purged ones,
+    /// and a task that is being purged.
+    fn result(
+        &self,
+        name: &ScheduleName,
+        summaries: &[ScheduleRun],
+        purged: Option<&Task>,
+    ) -> Option<TaskId> {
+        let last = (u64::MAX, TaskId::from_u128(u128::MAX));
+        let finished = self.finished.range(..=(name.clone(), last, u64::MAX)).next_back();
+        let finished = finished.filter(|(it, ..)| it == name).map(|(_, end, tick_ms)| (*end, *tick_ms));
+        let summaries = summaries.iter().map(|(run, _)| ((run.ended_ms, run.task), run.tick_ms));
+        let mut plain = summaries.chain(finished).max();
+
+        let greatest = Retried { tick_ms: u64::MAX, has_succeeded: true, end: last };
+        let retried = self.retried.range(..=(name.clone(), greatest)).next_back();
+        let mut retried = retried.filter(|(it, ..)| it == name).map(|(_, run)| *run);
+
+        if let Some(task) = purged
+            && let Some((ended_ms, origin)) = task.finished_ms.zip(task.regular_origin())
+        {
+            let end = (ended_ms, task.id);
+            if task.was_retried() {
+                retried = retried.max(Some(Retried::of(task, origin.tick_ms, end)));
+            } else {
+                plain = plain.max(Some((end, origin.tick_ms)));
+            }
+        }
+        let retried = retried.filter(|run| plain.is_none_or(|(_, tick_ms)| run.can_displace(tick_ms)));
+        let (_, id) = plain.map(|(end, _)| end).max(retried.map(|run| run.end))?;
+        Some(id)
     }
 }
 
@@ -72,14 +134,33 @@ impl Database {
         self.with_retained_runs(job, self.purged_job_runs(job)).into_iter().map(|(_, run)| run).collect()
     }
 
-    /// Returns the run of a schedule that finished last, even if it was purged, and then the other [`last_runs`](Self::last_runs).
+    /// Returns the run that is a schedule's result, even if it was purged, and then the other
+    /// [`last_runs`](Self::last_runs).
     pub fn schedule_results(&self, name: &ScheduleName) -> impl Iterator<Item = (Run, RecentRun)> {
-        let retained = self.last_results.latest(name).and_then(|(_, id)| schedule_run(self.get(id)?));
-        let latest = self.purged_schedule_runs(name).into_iter().chain(retained).max_by_key(end_of);
-        let id = latest.as_ref().map(|(run, _)| run.task);
+        let summaries = self.purged_schedule_runs(name);
+        let id = self.last_results.result(name, &summaries, None);
+        let retained = id.and_then(|id| schedule_run(self.get(id)?));
+        let latest = retained.or_else(|| summaries.into_iter().find(|(run, _)| Some(run.task) == id));
         latest
             .into_iter()
             .chain(self.last_runs(name).filter(move |it| Some(it.id) != id).filter_map(schedule_run))
+    }
+
+    /// Returns the run that has repeated a schedule's unsuccessful run and has become a result.
+    pub fn successful_repetition(&self, task: &Task) -> Option<TaskId> {
+        let origin = task.spec.origin.as_deref().filter(|_| task.can_be_retried())?;
+        let mut results = self.schedule_results(&origin.schedule).take(RESULTS_SEARCHED_MAX);
+        // The runs of `@reboot` on different nodes can share a tick, but are not repetitions.
+        let repeats =
+            |run: &Run| run.tick_ms == origin.tick_ms && self.get(run.task).is_some_and(Task::is_repetition);
+        results.find(|(run, _)| run.state == TaskState::Succeeded && repeats(run)).map(|(run, _)| run.task)
+    }
+
+    /// Returns true if the task was retried, and its schedule's result is another, unsuccessful run.
+    pub fn is_superseded(&self, task: &Task) -> bool {
+        let origin = task.regular_origin().filter(|_| task.was_retried());
+        let result = origin.and_then(|origin| self.schedule_results(&origin.schedule).next());
+        result.is_some_and(|(run, _)| run.task != task.id && run.state != TaskState::Succeeded)
     }
 
     /// Returns the state of the task that a schedule's latest tick has created, even if it was purged.
@@ -157,9 +238,10 @@ impl Database {
             let detail = run.detail.as_deref().map(|detail| text::excerpt(detail, DETAIL_BYTES_MAX));
             let before = self.purged_schedule_runs(name);
             let others = before.iter().filter(|(run, _)| run.task != task.id).cloned();
-            let mut runs: Vec<_> = others.chain([(Run { detail, ..run }, recent)]).collect();
-            let latest = runs.iter().map(end_of).max().max(self.last_results.latest(name));
-            runs.retain(|it| Some(end_of(it)) == latest || Some(it.0.task) == self.last_tick_task(name));
+            let mut runs: Vec<_> = others.collect();
+            let kept = [self.last_results.result(name, &runs, Some(task)), self.last_tick_task(name)];
+            runs.push((Run { detail, ..run }, recent));
+            runs.retain(|(run, _)| kept.contains(&Some(run.task)));
             if runs != before {
                 self.put_entry(Owner::ScheduleResults, name.as_str(), &runs);
             }
@@ -202,8 +284,4 @@ fn job_run(run: &Task) -> JobRun {
 
 fn schedule_run(task: &Task) -> Option<ScheduleRun> {
     task.as_run().zip(task.as_recent_run())
-}
-
-const fn end_of((run, _): &ScheduleRun) -> End {
-    (run.ended_ms, run.task)
 }

@@ -72,7 +72,7 @@ const VIEW: usize = 400;
 const RECORD_OVERHEAD: u64 = 1_024;
 
 /// Bytes that an [`Origin`](proto::schedule::Origin) needs besides the name of its schedule.
-const ORIGIN: usize = 70;
+const ORIGIN: usize = 82;
 
 /// Bytes that a [`NominalTime`](proto::schedule::NominalTime) needs, with the longest name of a zone.
 const NOMINAL: usize = 80;

@@ -184,6 +184,12 @@ impl Task {
         self.spec.origin.as_deref().is_some_and(|origin| origin.backfill)
     }
 
+    /// Returns true if a client has started the task to repeat a run of a schedule. Before 0.7.0, only runs
+    /// of jobs were repeated, and their origin had no such flag.
+    pub fn is_repetition(&self) -> bool {
+        self.spec.origin.as_deref().is_some_and(|it| it.repetition || self.spec.rules().repeats.is_some())
+    }
+
     /// Returns the task's origin, unless the task is a backfill, which does not count toward the state of its schedule.
     pub fn regular_origin(&self) -> Option<&Origin> {
         self.spec.origin.as_deref().filter(|origin| !origin.backfill)
@@ -226,11 +232,14 @@ impl Task {
     pub fn as_recent_run(&self) -> Option<RecentRun> {
         let ended_ms = self.finished_ms?;
         let until_ms = self.attempts.last().and_then(|last| last.ended_ms).unwrap_or(ended_ms);
-        let last = self.started_ms().map(|from_ms| (from_ms, until_ms));
+        let busy_ms = self.run.as_ref().and_then(|run| run.busy_ms);
+        // Clients add the duration to the start to learn the finish time.
+        let from_ms =
+            self.started_ms().map(|ms| busy_ms.map_or(ms, |busy_ms| until_ms.saturating_sub(busy_ms)));
         Some(RecentRun {
             state: self.state(),
-            at_ms: last.map_or(ended_ms, |(from, _)| from),
-            took_ms: last.map(|(from, until)| until.saturating_sub(from)),
+            at_ms: from_ms.unwrap_or(ended_ms),
+            took_ms: from_ms.map(|from_ms| until_ms.saturating_sub(from_ms)),
         })
     }
 }

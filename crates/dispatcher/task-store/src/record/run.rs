@@ -23,6 +23,9 @@ pub struct RunRecord {
     /// The time at which the current round started, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,
+    /// The time for which at least one step ran in the finished round of a schedule's run, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub busy_ms: Option<u64>,
     /// True if the current round is being stopped, or was stopped, because of its timeout.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub is_timed_out: bool,

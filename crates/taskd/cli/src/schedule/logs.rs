@@ -25,7 +25,7 @@ pub(crate) async fn logs(client: &Client, output: Output, args: &ScheduleLogsArg
             search.scan(client, args, history).await?;
         }
     }
-    let Some(run) = search.found else {
+    let Some(run) = search.found.or(search.backfill) else {
         // A removed schedule can still have runs, so its absence matters only now.
         client.schedule(name).await?;
         let hint = match search.skipped {
@@ -53,7 +53,9 @@ pub(crate) async fn logs(client: &Client, output: Output, args: &ScheduleLogsArg
 #[derive(Debug, Default)]
 struct Search {
     found: Option<TaskView>,
-    /// The newest run, if it has not started.
+    /// The newest such run of a backfill or repetition. It is printed only if there is no regular one.
+    backfill: Option<TaskView>,
+    /// The newest regular run, if it has not started.
     skipped: Option<TaskView>,
 }
 
@@ -75,11 +77,22 @@ impl Search {
             let page = client.list(filter.clone()).await?;
             for run in page.tasks {
                 let has_started = run.attempt_count > 0 || run.run_started_ms.is_some();
-                if has_started || args.follow && !run.state.is_final() {
-                    self.found = Some(run);
-                    return Ok(());
+                let has_output = has_started || args.follow && !run.state.is_final();
+                // A repetition that is in progress is about to become the result.
+                let is_backfill = run
+                    .spec
+                    .origin
+                    .as_ref()
+                    .is_some_and(|it| it.backfill && (!it.repetition || run.state.is_final()));
+                match (has_output, is_backfill) {
+                    (true, false) => {
+                        self.found = Some(run);
+                        return Ok(());
+                    }
+                    (true, true) => _ = self.backfill.get_or_insert(run),
+                    (false, false) => _ = self.skipped.get_or_insert(run),
+                    (false, true) => {}
                 }
-                self.skipped.get_or_insert(run);
             }
             filter.after = page.next;
             if filter.after.is_none() {

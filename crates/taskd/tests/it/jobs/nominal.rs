@@ -88,3 +88,23 @@ async fn a_manual_run_has_the_current_time_in_the_zone_of_its_schedules() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cleanups_and_failure_hooks_have_the_date_of_their_run() {
+    let cluster = Cluster::start(1).await;
+    let seen = cluster.dir.path().join("seen");
+    let record = |who: &str| format!("echo {who} $TASKD_LOCAL_TIME $TASKD_TZ >>{}", seen.display());
+    let job = format!(
+        "[job.report]\nstep.set-up = {{ command = ['false'], on_failure = '{}' }}\n\
+         step.undo = {{ command = ['sh', '-c', '{}'], undoes = 'set-up' }}\n",
+        record("hook"),
+        record("cleanup")
+    );
+    apply(&cluster, &(job + &schedule("nightly", "Asia/Tokyo"))).await;
+    succeeds(&cluster, &["schedule", "backfill", "nightly", "--from", "2025-03-29", "--to", "2025-03-29"])
+        .await;
+    let mut found =
+        until("both have run", SOON, async || Some(lines(&seen)).filter(|it| it.len() == 2)).await;
+    found.sort();
+    assert_eq!(found, ["cleanup", "hook"].map(|who| format!("{who} 2025-03-29T23:30:00 Asia/Tokyo")));
+}

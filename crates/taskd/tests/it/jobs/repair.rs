@@ -1,7 +1,9 @@
 //! Repairing a run after its schedule or job has been corrected.
 
+use harness::until;
+
 use super::runs::{apply, succeeds};
-use crate::support::{Cluster, lines};
+use crate::support::{Cluster, SOON, lines};
 
 /// Returns the arguments of the command that `text` offers for the current definition.
 fn offered(text: &str) -> Vec<&str> {
@@ -56,4 +58,51 @@ async fn a_retry_reports_the_change_and_the_offered_command_runs_the_current_def
     }
     let audit = succeeds(&cluster, &["audit"]).await.stdout;
     assert!(audit.contains(&format!("repeat run {}", &runs[0][..8])), "{audit}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archived_run_on_all_nodes_has_logs_and_is_repeated_for_its_date() {
+    let archive = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(1, |config| {
+        config.set_quoted("archive.url", archive.path());
+        config.set_quoted("archive.flush_interval", "1s");
+        config.set_quoted("tasks.retention_age", "1s");
+        config.set("tasks.failed_retention_count", "0");
+    })
+    .await;
+    let config = |end: &str| {
+        let command = format!("['sh', '-c', 'echo for $TASKD_LOCAL_TIME $TASKD_TZ; {end}']");
+        format!("[schedule.s]\ncron = '@yearly'\ntz = 'Asia/Tokyo'\nall_nodes = true\ncommand = {command}")
+    };
+    apply(&cluster, &config("false")).await;
+    // Unlike a regular run, that of a backfill is not retained for its schedule.
+    succeeds(&cluster, &["schedule", "backfill", "s", "--from", "2025-01-01", "--to", "2025-01-01"]).await;
+    let (run, why) = until("the run is archived", SOON, async || {
+        let list = ["task", "list", "--history", "--schedule", "s", "-o", "json"];
+        let run = cluster.cli(&list).await.json()["tasks"][0]["id"].as_str()?.to_owned();
+        let why = cluster.cli(&["task", "why", &run]).await.stdout;
+        why.contains("the task is archived").then_some((run, why))
+    })
+    .await;
+    let expected = "for 2025-01-01T00:00:00 Asia/Tokyo";
+    let logs = succeeds(&cluster, &["schedule", "logs", "s"]).await.stdout;
+    assert!(logs.contains(expected), "{logs}");
+
+    apply(&cluster, &config("echo corrected")).await;
+    let command = format!("taskd schedule trigger s --again {run}");
+    assert!(why.contains(&command), "{why}");
+    assert!(cluster.cli(&["task", "retry", &run]).await.stderr.contains(&command));
+    let arguments = Vec::from_iter(command.split(' ').skip(1));
+    let repetition = succeeds(&cluster, &arguments).await.stdout.trim().to_owned();
+    succeeds(&cluster, &["task", "wait", &repetition]).await;
+    let logs = succeeds(&cluster, &["schedule", "logs", "s"]).await.stdout;
+    assert!(logs.contains(expected) && logs.contains("corrected"), "{logs}");
+    assert!(succeeds(&cluster, &["task", "show", &repetition]).await.stdout.contains("(repetition)"));
+
+    // A later repetition of an old run does not hide the output of a regular one.
+    let regular = succeeds(&cluster, &["schedule", "trigger", "s"]).await.stdout.trim().to_owned();
+    succeeds(&cluster, &["task", "wait", &regular]).await;
+    let repetition = succeeds(&cluster, &arguments).await.stdout.trim().to_owned();
+    succeeds(&cluster, &["task", "wait", &repetition]).await;
+    assert!(succeeds(&cluster, &["schedule", "logs", "s"]).await.stderr.contains(&regular[..8]));
 }

@@ -5,7 +5,7 @@ use proto::config::{PlannedSchedule, Workload};
 use proto::job::{Job, Resume};
 use proto::notify::{Event, Route};
 use proto::schedule::{Origin, Overlap, ScheduleName, ScheduleSpec};
-use proto::task::{AttemptEnd, TaskSpec, TaskState};
+use proto::task::{AttemptEnd, Condition, TaskSpec, TaskState};
 use proto::{ScheduleId, TaskId, level};
 use runs::testing::{call, command, step, workload};
 use schedules::TickRange;
@@ -67,7 +67,7 @@ fn trigger_again(leader: &mut Leader, run: TaskId, task: u128) -> Result<TaskId,
 fn run_again(leader: &mut Leader, run: TaskId, table: &str) -> TaskId {
     let mut spec = TaskSpec { payload: json!({ "table": table }).to_string().into_bytes(), ..call() };
     spec.rules.get_or_insert_default().repeats = Some(run);
-    spec.origin = Some(Box::new(Origin { backfill: true, ..origin(leader, run) }));
+    spec.origin = Some(Box::new(Origin { backfill: true, repetition: true, ..origin(leader, run) }));
     leader.submit(spec)
 }
 
@@ -92,13 +92,15 @@ fn health(leader: &Leader) -> [bool; 2] {
 #[test]
 fn a_successful_repetition_of_the_latest_run_with_its_parameters_is_the_result() {
     type Repeat = fn(&mut Leader, TaskId, TaskId);
-    let cases: [(&str, Repeat, bool); 10] = [
+    let cases: [(&str, Repeat, bool); 12] = [
         ("retry", |leader, _, latest| leader.retry(latest), true),
         ("resume", |leader, _, latest| leader.resume(latest, &Resume::default()), true),
         ("job run", |leader, _, latest| _ = run_again(leader, latest, "a"), true),
         ("trigger", |leader, _, latest| _ = trigger_again(leader, latest, 7).unwrap(), true),
         ("backfill", |leader, _, latest| backfill(leader, latest), true),
         ("other parameter", |leader, _, latest| _ = run_again(leader, latest, "b"), false),
+        ("older retry", |leader, older, _| leader.retry(older), false),
+        ("older resume", |leader, older, _| leader.resume(older, &Resume::default()), false),
         ("older job run", |leader, older, _| _ = run_again(leader, older, "a"), false),
         ("older trigger", |leader, older, _| _ = trigger_again(leader, older, 7).unwrap(), false),
         ("older backfill", |leader, older, _| backfill(leader, older), false),
@@ -180,4 +182,86 @@ fn only_a_changed_definition_is_reported() {
         });
         assert_eq!(outdated(&leader).map(|it| (it.reason, it.remedy)), expected);
     }
+}
+
+#[test]
+fn the_retry_of_an_older_run_changes_neither_the_result_nor_the_count_of_later_failures() {
+    let mut leader = start(config(command(&["true"]), Overlap::Allow));
+    let [first, second, _] = [(); 3].map(|()| fail_next_run(&mut leader));
+    leader.retry(first);
+    leader.pass(500);
+    exit(&mut leader, 0);
+    let (core, now) = (&leader.cluster.core, leader.cluster.now());
+    assert_eq!(
+        core.schedules.ticks_since_success(&core.engine, now, core.db().schedule(&name()).unwrap()),
+        2
+    );
+
+    leader.pass(10_000);
+    exit(&mut leader, 0);
+    leader.retry(second);
+    leader.pass(500);
+    exit(&mut leader, 1);
+    leader.fail_over();
+    assert_eq!(health(&leader), [true; 2]);
+}
+
+#[test]
+fn a_failed_repetition_is_not_reported_as_a_backfill() {
+    let mut config = config(command(&["true"]), Overlap::Allow);
+    config.routes.values_mut().for_each(|route| route.events = [Event::Failed].into());
+    let mut leader = start(config);
+    let run = fail_next_run(&mut leader);
+    trigger_again(&mut leader, run, 7).unwrap();
+    exit(&mut leader, 1);
+    let subjects =
+        Vec::from_iter(leader.core().notices().notices_of("ops").iter().map(|it| it.subject.clone()));
+    assert_eq!(subjects, ["schedule s", "repetition of schedule s"]);
+}
+
+#[test]
+fn the_duration_of_a_job_excludes_the_waits_of_its_steps() {
+    let mut config = config(call(), Overlap::Forbid);
+    let mut delayed = step("b", &[("a", Condition::Success)]);
+    delayed.task.retries.max = 1;
+    delayed.task.retries.backoff_ms = 4_000;
+    config.jobs.values_mut().for_each(|job| job.steps.push(delayed.clone()));
+    let mut leader = start(config);
+    leader.pass(10_000);
+    leader.pass(1_000);
+    let run = exit(&mut leader, 0);
+    exit(&mut leader, 1);
+    leader.pass(6_000);
+    exit(&mut leader, 0);
+    leader.fail_over();
+    let task = leader.task(run);
+    let elapsed_ms = task.finished_ms.unwrap() - task.started_ms().unwrap();
+    let step = leader.cluster.core.db().steps_of(task).last().unwrap();
+    let backoff_ms = step.attempts[1].assigned_ms - step.attempts[0].ended_ms.unwrap();
+    let view = leader.cluster.core.schedule_view(leader.cluster.now(), &name()).unwrap();
+    let took_ms = view.runs[0].took_ms.unwrap();
+    assert!(
+        backoff_ms >= 1_000 && (1_000..=elapsed_ms - backoff_ms).contains(&took_ms),
+        "{took_ms} of {elapsed_ms}"
+    );
+    assert_eq!(view.recent[0].at_ms + took_ms, view.runs[0].ended_ms);
+}
+
+#[test]
+fn a_repaired_run_names_its_repetition_and_a_failed_retry_does_not_undo_the_repair() {
+    let mut leader = start(config(command(&["false"]), Overlap::Allow));
+    let run = fail_next_run(&mut leader);
+    leader.configure(config(command(&["corrected"]), Overlap::Allow));
+    let repetition = trigger_again(&mut leader, run, 7).unwrap();
+    leader.pass(500);
+    exit(&mut leader, 0);
+    let reason = leader.cluster.core.outdated(leader.task(run)).unwrap().reason;
+    assert!(
+        reason.ends_with(&format!("run {repetition} has already repeated this run successfully")),
+        "{reason}"
+    );
+    leader.retry(run);
+    leader.pass(500);
+    exit(&mut leader, 1);
+    assert_eq!(health(&leader), [true; 2]);
 }

@@ -104,7 +104,8 @@ impl History {
             id: task.id,
             state: task.state,
             reason,
-            remedy: None,
+            remedy: repeat_command(&task)
+                .map(|command| format!("to run the current definition, run {command}")),
             cause: None,
             cancelled_dependents: None,
             outdated: None,
@@ -135,11 +136,12 @@ impl History {
         };
         let (id, state) = (task.id, task.state);
         let changed = action.participle();
+        let repetition = repeat_command(&task).map(|it| format!("; to run the current definition, run {it}"));
         let hint = match action {
             TaskAction::Retry if dispatcher::is_restorable(&task) && state != TaskState::Succeeded => {
                 " by its ID; select it with a filter and --history"
             }
-            TaskAction::Retry => "; to run it again, submit a new task",
+            TaskAction::Retry => repetition.as_deref().unwrap_or("; to run it again, submit a new task"),
             _ => "",
         };
         let message = format!("task {id} is archived (state: {state}) and can no longer be {changed}{hint}");
@@ -202,6 +204,19 @@ fn timed_out() -> ApiError {
 /// Returns an upper estimate of the size of a value in a response, in bytes.
 fn encoded_bytes(value: &impl serde::Serialize) -> usize {
     serde_json::to_vec(value).map_or(0, |json| json.len())
+}
+
+/// Returns the command that repeats an unsuccessful, archived run of a schedule or a job.
+fn repeat_command(task: &TaskView) -> Option<String> {
+    let (id, rules) = (task.id, task.spec.rules());
+    if task.state == TaskState::Succeeded || rules.step.is_some() || proto::webhook::has_started(&task.spec) {
+        return None;
+    }
+    // A client may have changed the parameters of a run that repeats another one.
+    match task.spec.origin.as_ref().filter(|_| rules.repeats.is_none()) {
+        Some(origin) => Some(format!("taskd schedule trigger {} --again {id}", origin.schedule)),
+        None => Some(format!("taskd job run {} --again {id}", rules.job.as_ref()?)),
+    }
 }
 
 /// Describes how a task finished. It quotes only the note and the attempts, which the guard can redact.
