@@ -57,7 +57,7 @@ def rust_calls_sdk(site: Site) -> None:
 @sdk_case
 def rust_client_starts_a_trace(site: Site) -> None:
     traceparent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
-    _, kind, *_, received = Client(site.clients[site.sdk], RUST).run("trace", site.sdk, traceparent)
+    _, kind, *_, received = Client(site.clients[site.sdk], RUST).run("relay", site.sdk, "trace", traceparent)
     assert (kind, received) == (f"{site.sdk}.describe", traceparent)
 
 

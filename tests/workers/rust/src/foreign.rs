@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use taskd_worker::{Booting, Client, Context, Kind, Worker};
 
 kind!("rust.relay" => Value, struct Relay { app: String, task: String, request: Value });
-kind!("rust.trace" => Value, struct Trace { app: String, traceparent: String });
 
 kind!("python.add" => i64, struct PythonAdd(i64, i64););
 kind!("python.charge" => (), struct PythonCharge(String, u32););
@@ -23,29 +22,30 @@ kind!("typescript.echo" => Value, struct TypeScriptNamed { count: u32, text: Str
 kind!("typescript.nothing" => (), struct TypeScriptNothing;);
 
 pub(crate) fn register(worker: Worker<Booting>, client: Client) -> Worker<Booting> {
-    worker.handler_with(client.clone(), relay).handler_with(client, trace)
+    worker.handler_with(client, relay)
 }
 
 /// Calls `describe` with a trace context that does not come from an attempt.
-async fn trace(client: Client, context: Context, Trace { app, traceparent }: Trace) -> Result<Value> {
-    let client = client.with_traceparent(move || Some(traceparent.clone()));
-    relay(client, context, Relay { app, task: "describe".to_owned(), request: json!({}) }).await
+async fn trace<K: Kind + Sync>(client: &Client, traceparent: Value) -> Result<Value> {
+    let client = client.with_traceparent(move || traceparent.as_str().map(str::to_owned));
+    call::<K>(&client, json!({})).await
 }
 
 async fn relay(client: Client, _: Context, Relay { app, task, request }: Relay) -> Result<Value> {
     match (app.as_str(), task.as_str()) {
         ("python", "add") => call::<PythonAdd>(&client, request).await,
         ("python", "charge") => call::<PythonCharge>(&client, request).await,
-        ("python", "describe") => call::<PythonDescribe>(&client, request).await,
         ("python", "echo") => call::<PythonEcho>(&client, request).await,
         ("python", "named") => call::<PythonNamed>(&client, request).await,
         ("python", "nothing") => call::<PythonNothing>(&client, request).await,
+        ("python", "trace") => trace::<PythonDescribe>(&client, request).await,
         ("typescript", "add") => call::<TypeScriptAdd>(&client, request).await,
         ("typescript", "charge") => call::<TypeScriptCharge>(&client, request).await,
         ("typescript", "describe") => call::<TypeScriptDescribe>(&client, request).await,
         ("typescript", "echo") => call::<TypeScriptEcho>(&client, request).await,
         ("typescript", "named") => call::<TypeScriptNamed>(&client, request).await,
         ("typescript", "nothing") => call::<TypeScriptNothing>(&client, request).await,
+        ("typescript", "trace") => trace::<TypeScriptDescribe>(&client, request).await,
         _ => bail!("unknown task {app}.{task}"),
     }
 }
