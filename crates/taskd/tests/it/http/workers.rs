@@ -2,6 +2,7 @@
 
 use harness::until;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{Answer, ask_with};
 use crate::support::{Cluster, SOON, free_addresses, run};
@@ -85,9 +86,7 @@ pub(crate) fn charge() -> Value {
 }
 
 #[tokio::test]
-async fn a_long_poll_ends_when_its_worker_disconnects() {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
+async fn a_long_poll_survives_a_half_close_but_ends_with_a_reused_connection() {
     let http = free_addresses(2);
     let cluster = Cluster::start_with(2, |config| {
         config.set_quoted("http.listen", &http[usize::from(config.id == "n2")]);
@@ -95,11 +94,26 @@ async fn a_long_poll_ends_when_its_worker_disconnects() {
     .await;
     let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
     let follower = Caller(&http[usize::from(leader == "n1")], None);
-    let poll = json!({ "seq": 1, "name": "killed", "kinds": ["shop.charge"], "slots": 8, "wait_ms": 2_000 });
-    let mut connection = super::open(follower.0, SYNC, &[], &poll.to_string()).await;
-    connection.shutdown().await.unwrap();
-    let mut response = String::new();
-    connection.read_to_string(&mut response).await.unwrap();
+    let poll = |seq: u32, wait_ms: u32| {
+        json!({ "seq": seq, "name": "other", "kinds": ["shop.charge"], "slots": 8, "wait_ms": wait_ms })
+            .to_string()
+    };
+    let half_close = async |mut connection: tokio::net::TcpStream| {
+        connection.shutdown().await.unwrap();
+        let mut response = String::new();
+        connection.read_to_string(&mut response).await.unwrap();
+        response
+    };
+    let response = half_close(super::open(follower.0, SYNC, &[], &poll(1, 300)).await).await;
+    assert!(response.contains(" 200 OK"), "{response}");
+
+    let mut connection = super::open(follower.0, SYNC, &["Connection: keep-alive"], &poll(2, 0)).await;
+    while connection.read_u8().await.unwrap() != b'}' {}
+    let body = poll(3, 2_000);
+    let head = format!("{SYNC} HTTP/1.0\r\nHost: {}\r\nContent-Type: application/json", follower.0);
+    let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    connection.write_all(request.as_bytes()).await.unwrap();
+    let response = half_close(connection).await;
     assert!(response.contains(" 409 Conflict"), "{response}");
 
     let task = json!({ "kind": "shop.charge", "worker": true, "on_lost": "fail" });

@@ -61,13 +61,15 @@ async fn sync(
     body: Unread,
 ) -> ApiResult<Response> {
     let session = session(&id)?;
+    // A half-close looks like a disconnect. A client that half-closes needs a connection for each request.
+    let reuses_connection = site.activity.poller() == Some(Poller::Worker);
     site.admit(Poller::Worker, &caller)?;
     let check = |request: &mut SyncRequest| request.check().map(|()| decisions::parse_all(&mut request.ends));
     let (request, reservation) = body.tolerant(check).await?;
     // A request that only waits must not delay the large requests of its caller.
     let _reservation = (!request.ends.is_empty() || !request.reports.is_empty()).then_some(reservation);
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
-    let disconnected = (request.wait_ms > 0).then_some(&site.activity.input_ended);
+    let disconnected = (reuses_connection && request.wait_ms > 0).then_some(&site.activity.input_ended);
     let response = pin!(caller.call(within, call::worker_sync(session, request)));
     let response: SyncResponse =
         listener::until_disconnected(disconnected, response).await.ok_or_else(|| {
