@@ -221,9 +221,10 @@ impl fmt::Display for Hint {
                 "start a node that runs this kind, or enable {kind:?} in a node configuration file and \
                  restart that node"
             ),
-            Self::StartNodeWithCapability(capability) => {
-                write!(f, "start a node that supports {capability}")
-            }
+            Self::StartNodeWithCapability(capability) => match crate::task::secret::file_of(capability) {
+                Some(file) => write!(f, "add the file {file:?} to a node's exec.secrets directory"),
+                None => write!(f, "start a node that supports {capability}"),
+            },
             Self::StartNodeForUser(user) => write!(
                 f,
                 "add {user:?} to exec.users on a node where taskd runs as root, or start a node that \

@@ -29,6 +29,8 @@ pub(crate) enum Problem {
     NoAssignment,
     #[error("names that start with TASKD_ are reserved")]
     Reserved,
+    #[error("PATH contains $PATH, but variables are not expanded: list all directories")]
+    UnexpandedPath,
     #[error("the closing quote is missing")]
     UnclosedQuote,
     #[error("unexpected text after the closing quote")]
@@ -42,11 +44,12 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<BTreeMap<String, String>, Invalid> {
     let mut variables = BTreeMap::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
-        if rest.starts_with('#') {
-            rest = split_line(rest).1.trim_start();
+        let (line, next) = split_line(rest);
+        if is_ignored(line) {
+            rest = next.trim_start();
             continue;
         }
-        let (name, value, next) = assignment(rest).map_err(|problem| {
+        let (name, value, next) = assignment(rest).and_then(check_path).map_err(|problem| {
             let number = text[..text.len() - rest.len()].matches('\n').count() + 1;
             Invalid::Line { number, problem }
         })?;
@@ -57,6 +60,20 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<BTreeMap<String, String>, Invalid> {
         rest = next.trim_start();
     }
     Ok(variables)
+}
+
+/// Returns true for a comment, also in systemd's syntax, and for `export NAME`, which assigns nothing.
+fn is_ignored(line: &str) -> bool {
+    line.starts_with(['#', ';']) || line.starts_with("export ") && !line.contains('=')
+}
+
+/// Rejects an assignment that tries to extend `PATH`, after which no command would be found.
+fn check_path<'a>(assignment: (&'a str, String, &'a str)) -> Result<(&'a str, String, &'a str), Problem> {
+    let (name, value, _) = &assignment;
+    if *name == "PATH" && value.split(':').any(|dir| matches!(dir, "$PATH" | "${PATH}")) {
+        return Err(Problem::UnexpandedPath);
+    }
+    Ok(assignment)
 }
 
 /// Parses the assignment at the start of `text`. Returns its name, its value and the remaining text.
@@ -125,6 +142,7 @@ mod tests {
             ("\u{feff}A=b\r\n", "b"),
             ("# it's = a comment\r\rA=b\rB=c", "b"),
             ("\n  export\tA = b c \n\n", "b c"),
+            ("; A=a\nA=b\nexport A", "b"),
             ("A=\nB=c", ""),
             ("A= # none", ""),
             ("A=#b#c # comment", "#b#c"),
@@ -148,6 +166,7 @@ mod tests {
         for (bytes, expected) in [
             (&b"A=1\r\n\r\nswordfish\r\nB=2"[..], line(3, Problem::NoAssignment)),
             (b"A: 1", line(1, Problem::NoAssignment)),
+            (b"PATH=\"/opt/bin:$PATH\"", line(1, Problem::UnexpandedPath)),
             (b"=1", line(1, Problem::NoAssignment)),
             (b"set A=1", line(1, Problem::NoAssignment)),
             (b"A='1\n2'\nexport TASKD_DATE=x", line(3, Problem::Reserved)),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use placement::{Fleet, Need, Runner};
 use proto::hint::Hint;
+use proto::task::secret;
 use proto::{NodeId, level};
 
 use crate::describe::Explanation;
@@ -85,7 +86,11 @@ fn why_matching_nodes_decline(need: &Need, nodes: &[(&NodeId, &Runner)]) -> Opti
             (format!("cannot run commands as user {user:?}"), Hint::StartNodeForUser(user.to_owned()))
         }
         None => need.capabilities.iter().find_map(|capability| {
-            let lack = format!("does not support {capability} ({})", runner.lacks(capability)?);
+            let why = runner.lacks(capability)?;
+            let lack = match secret::file_of(capability) {
+                Some(file) => format!("lacks the secret or env_file {file:?} ({why})"),
+                None => format!("does not support {capability} ({why})"),
+            };
             Some((lack, Hint::StartNodeWithCapability(capability.clone())))
         })?,
     };
@@ -104,5 +109,9 @@ pub(crate) fn why_unsupported<'a>(
     }
     let reasons =
         reasons.iter().map(|(why, nodes)| format!("{}: {why}", level::names(nodes.iter().copied())));
-    format!("no node supports {capability} ({})", reasons.collect::<Vec<_>>().join("; "))
+    let reasons = reasons.collect::<Vec<_>>().join("; ");
+    match secret::file_of(capability) {
+        Some(file) => format!("no node has the secret or env_file {file:?} ({reasons})"),
+        None => format!("no node supports {capability} ({reasons})"),
+    }
 }

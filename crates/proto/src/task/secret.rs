@@ -24,6 +24,11 @@ pub fn ability(file: &str) -> String {
     format!("{FLAG} {file}")
 }
 
+/// Returns the file that a capability names. The inverse of [`ability`].
+pub fn file_of(ability: &str) -> Option<&str> {
+    ability.strip_prefix(FLAG)?.strip_prefix(' ')
+}
+
 /// Validates the name of a secret's file, which must not refer to anything outside the node's secrets directory.
 ///
 /// # Errors
