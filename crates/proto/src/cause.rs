@@ -61,9 +61,15 @@ pub fn of_attempt(spec: &TaskSpec, state: TaskState, end: &AttemptEnd) -> String
         let limit = ms.map(|ms| format!(" of {}", text::span(Duration::from_millis(ms))));
         format!("the last attempt exceeded the {timeout} timeout{}", limit.unwrap_or_default())
     };
+    let overran = || match spec.rules().poll.as_deref().filter(|_| spec.run_timeout_ms.is_none()) {
+        Some(options) => {
+            format!("a check did not finish within the poll timeout of {}", poll::timeout(options))
+        }
+        None => exceeded("run", spec.run_timeout_ms),
+    };
     match end {
         AttemptEnd::NoProgress { after_ms } => exceeded("progress", Some(*after_ms)),
-        AttemptEnd::TimedOut => exceeded("run", spec.run_timeout_ms),
+        AttemptEnd::TimedOut => overran(),
         _ if state == TaskState::TimedOut
             && poll::is_not_yet(spec, end)
             && let Some(options) = &spec.rules().poll =>
@@ -72,7 +78,7 @@ pub fn of_attempt(spec: &TaskSpec, state: TaskState, end: &AttemptEnd) -> String
             format!("the condition was not met within the poll timeout of {timeout}; last check: {end}")
         }
         // The leader has terminated an overdue attempt.
-        _ if state == TaskState::TimedOut => exceeded("run", spec.run_timeout_ms),
+        _ if state == TaskState::TimedOut => overran(),
         AttemptEnd::Signaled { signal } => {
             match (1_i32..).zip(SIGNALS).find(|(number, _)| number == signal) {
                 Some((_, name)) => format!("{end} (SIG{name})"),

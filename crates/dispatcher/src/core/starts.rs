@@ -48,7 +48,9 @@ impl Core {
             bytes += task.body.as_ref().map_or(task.spec.payload.len(), |body| body.bytes() as usize);
             bytes += checkpoint.as_ref().map_or(0, |it| it.as_bytes().len());
             bytes += context.as_deref().map_or(0, context_bytes);
-            starts.push((Start { attempt, spec: task.spec.clone(), checkpoint, context }, task.body.clone()));
+            let mut spec = task.spec.clone();
+            spec.run_timeout_ms = task.attempt_timeout_ms();
+            starts.push((Start { attempt, spec, checkpoint, context }, task.body.clone()));
         }
         if starts.is_empty() { None } else { self.engine.begin_call(now, node, starts) }
     }

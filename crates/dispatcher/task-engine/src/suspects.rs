@@ -1,35 +1,83 @@
 //! Identifies the task that crashes a single-process worker, which cannot report the crash itself.
 //!
 //! The tasks that are lost with such a worker become *suspects*. A worker runs one suspect at a time, next to
-//! any other tasks, so the next crash singles one out: the *prime suspect*. ADR 32 has the rationale.
+//! any other tasks. Each suspect waits only for a limited time, its *separation*, because a power loss looks
+//! like a crash, and because one suspect may be waiting for the result of another. The separations end one
+//! after another, so the suspect that started last before the next crash is its likely cause: the *prime
+//! suspect*. That task is the first to start again. ADR 32 has the rationale.
 //!
-//! **Invariant:** a loss uses up a retry only if the attempt was alone, if its task is a prime suspect, or
-//! after [`FREE_LOSSES_MAX`] losses in a row.
+//! **Invariant:** a loss uses up a retry only if the attempt was alone, if its task is the prime suspect for
+//! the second time in a row, or after [`FREE_LOSSES_MAX`] losses for which no task was charged in that way.
 //!
-//! **Invariant:** suspects wait for each other only for a limited time, because a power loss looks like a
-//! crash, and because one suspect may be waiting for the result of another.
+//! **Invariant:** a suspect's separation does not let another task take its lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use attempts::{Attempts, Budget, Sent};
 use placement::Now;
-use proto::task::LostPolicy;
+use proto::task::{Limit, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId, TaskId};
 use task_store::{Database, Suspicion, Task};
 
-/// The number of consecutive losses that need not use up a retry.
+/// The number of consecutive losses without a culprit that need not use up a retry.
 const FREE_LOSSES_MAX: u8 = 4;
 
-/// The time for which a suspect avoids other suspects after its first, its second and each later loss.
+/// The longest separation after a task's first, its second and each later loss.
 const SEPARATIONS: [Duration; 3] =
     [Duration::from_secs(5 * 60), Duration::from_secs(20 * 60), Duration::from_secs(80 * 60)];
 
 /// The attempts that a worker had when it stopped responding.
 #[derive(Clone, Copy, Debug, Default)]
 struct Group {
-    attempts: usize,
-    suspects: usize,
+    attempts: u32,
+    /// The number of verdicts so far.
+    judged: u32,
+    /// The suspect that started after all other suspects, if there is one.
+    prime: Option<TaskId>,
+    /// True if that task already was the prime suspect.
+    has_culprit: bool,
+}
+
+impl Group {
+    fn of(worker: &NodeId, db: &Database, attempts: &Attempts) -> Self {
+        let sent = || {
+            let all = attempts.on_node(worker).filter_map(|id| Some((id, attempts.get(id)?)));
+            all.filter(|(_, open)| open.sent != Sent::Unsent)
+        };
+        let suspects = sent().filter(|(_, open)| open.is_suspect).filter_map(|(id, _)| {
+            let task = db.get(id.task)?;
+            Some((task.attempt(id.number)?.assigned_ms, task))
+        });
+        let mut suspects: Vec<_> = suspects.collect();
+        let latest_ms = suspects.iter().map(|(assigned_ms, _)| *assigned_ms).max();
+        suspects.retain(|(assigned_ms, _)| Some(*assigned_ms) == latest_ms);
+        let prime = if let [(_, task)] = suspects[..] { Some(task) } else { None };
+        Self {
+            attempts: u32::try_from(sent().count()).unwrap_or(u32::MAX),
+            judged: 0,
+            prime: prime.map(Task::id),
+            has_culprit: prime.is_some_and(is_prime),
+        }
+    }
+
+    fn verdict(&mut self, task: &Task, now_ms: u64) -> Verdict {
+        self.judged += 1;
+        let losses = task.suspicion.as_ref().map_or(0, |it| it.losses);
+        let is_prime = self.prime == Some(task.id());
+        let counts =
+            self.attempts == 1 || if self.has_culprit { is_prime } else { losses >= FREE_LOSSES_MAX };
+        let longest = SEPARATIONS[usize::from(losses).min(SEPARATIONS.len() - 1)];
+        let separation = longest * self.judged / self.attempts.max(self.judged);
+        Verdict {
+            budget: if counts { Budget::Counts } else { Budget::Bystander },
+            suspicion: Suspicion {
+                losses: losses.saturating_add(u8::from(!self.has_culprit)),
+                is_prime,
+                separate_until_ms: Some(now_ms.saturating_add(proto::millis(separation))),
+            },
+        }
+    }
 }
 
 /// The effect of a loss on its task.
@@ -48,6 +96,8 @@ pub(crate) struct Suspects {
     groups: BTreeMap<NodeId, Group>,
     /// The suspects that have been queued, by the end of their separation in Unix milliseconds.
     separated: BTreeSet<(u64, TaskId)>,
+    /// The locks that are reserved for those suspects. An entry can outlast the wait by one tick.
+    locks: BTreeMap<String, TaskId>,
 }
 
 impl Suspects {
@@ -61,15 +111,9 @@ impl Suspects {
     ) -> Option<Verdict> {
         let open = attempts.get(attempt)?;
         let task = db.get(attempt.task).filter(|task| task.shares_process)?;
-        let group = *self.groups.entry(open.node.clone()).or_insert_with(|| {
-            let all = attempts.on_node(&open.node).filter_map(|attempt| attempts.get(attempt));
-            all.filter(|open| open.sent != Sent::Unsent).fold(Group::default(), |group, open| Group {
-                attempts: group.attempts + 1,
-                suspects: group.suspects + usize::from(open.is_suspect),
-            })
-        });
-        (task.spec.on_lost != LostPolicy::Fail)
-            .then(|| verdict(task.suspicion.as_deref(), group, now.wall_ms))
+        let group =
+            self.groups.entry(open.node.clone()).or_insert_with(|| Group::of(&open.node, db, attempts));
+        (task.spec.on_lost != LostPolicy::Fail).then(|| group.verdict(task, now.wall_ms))
     }
 
     /// Records that a worker has sent a request, so that its attempts are no longer those of its last loss.
@@ -79,7 +123,23 @@ impl Suspects {
 
     /// Records that a task has entered the queue.
     pub(crate) fn queued(&mut self, task: &Task) {
-        self.separated.extend(separate_until_ms(task).map(|until_ms| (until_ms, task.id())));
+        let Some(until_ms) = separate_until_ms(task) else { return };
+        self.separated.insert((until_ms, task.id()));
+        let locks = task.spec.rules().limits.iter().filter(|limit| limit.max == 1);
+        self.locks.extend(locks.map(|lock| (lock.key.clone(), task.id())));
+    }
+
+    /// Returns a lock of the task that is reserved for a suspect, and that suspect.
+    pub(crate) fn reserved_lock<'a>(&self, task: &'a Task) -> Option<(&'a Limit, TaskId)> {
+        // Suspects are exempt, so that they cannot wait for each other.
+        let mut limits = task.spec.rules().limits.iter().filter(|_| task.suspicion.is_none());
+        limits.find_map(|limit| Some((limit, *self.locks.get(&limit.key)?)))
+    }
+
+    /// Removes and returns the locks whose suspects no longer wait for a worker of their own.
+    pub(crate) fn free_locks(&mut self, db: &Database) -> Vec<String> {
+        let freed = self.locks.extract_if(.., |_, id| !db.get(*id).is_some_and(waits_apart));
+        freed.map(|(key, _)| key).collect()
     }
 
     /// Returns the suspects whose separation has ended, and removes the workers without attempts.
@@ -102,16 +162,11 @@ pub(crate) fn separate_until_ms(task: &Task) -> Option<u64> {
     task.suspicion.as_ref()?.separate_until_ms
 }
 
-fn verdict(before: Option<&Suspicion>, group: Group, now_ms: u64) -> Verdict {
-    let Suspicion { losses, is_prime, .. } = before.copied().unwrap_or_default();
-    let counts = group.attempts == 1 || is_prime || losses >= FREE_LOSSES_MAX;
-    let separation = SEPARATIONS[usize::from(losses).min(SEPARATIONS.len() - 1)];
-    Verdict {
-        budget: if counts { Budget::Counts } else { Budget::Bystander },
-        suspicion: Suspicion {
-            losses: losses.saturating_add(1),
-            is_prime: before.is_some() && group.suspects == 1,
-            separate_until_ms: Some(now_ms.saturating_add(proto::millis(separation))),
-        },
-    }
+/// Returns true if the task is the likely cause of the latest crash of its worker.
+pub(crate) fn is_prime(task: &Task) -> bool {
+    task.suspicion.as_ref().is_some_and(|it| it.is_prime)
+}
+
+fn waits_apart(task: &Task) -> bool {
+    task.state() == TaskState::Queued && separate_until_ms(task).is_some()
 }

@@ -72,7 +72,9 @@ async fn wait(client: &Client, id: TaskId) -> Result<Exit, Failure> {
     }
     super::task::warn_of_leftovers(&task, None);
     if task.state != TaskState::Succeeded {
-        let end = task.note.clone().or_else(|| task.last_end().map(ToString::to_string));
+        // The exit code of a check does not explain the end of the polling.
+        let cause = task.spec.rules().poll.as_ref().and_then(|_| proto::cause::of_task(&task));
+        let end = cause.or_else(|| task.note.clone()).or_else(|| task.last_end().map(ToString::to_string));
         let end = end.map(|end| format!(" ({})", output::clean(&end)));
         output::eprint_line(&format!("taskd: task {id} {}{}", task.state, end.unwrap_or_default()));
     }

@@ -128,6 +128,9 @@ impl Engine {
         {
             return self.queue.set_aside(place, limit);
         }
+        if let Some((lock, _)) = stored.and_then(|task| self.suspects.reserved_lock(task)) {
+            return self.queue.set_aside(place, lock.clone());
+        }
         let rate = stored.and_then(Task::rate);
         let limits = rules.into_iter().flat_map(|rules| rules.limits.iter().cloned());
         let limits = limits.chain(rate.map(|(key, rate)| queue_limit(key, rate)));

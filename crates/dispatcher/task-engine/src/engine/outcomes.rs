@@ -6,7 +6,7 @@ use attempts::retry::{self, FAULTS_MAX, Next};
 use attempts::{Budget, Open, Sent, attempt_id};
 use placement::{Now, Occupancy, Timer};
 use proto::placement::NODE_LABEL;
-use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
+use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskSpec, TaskState, poll};
 use proto::{AttemptId, NodeId};
 use rand::RngExt;
 use task_store::{EndCause, Spared, Task, Transition};
@@ -242,6 +242,8 @@ impl Engine {
             self.never_started(now, attempt, &reason);
         } else if let Some(verdict) = self.suspects.judge(now, attempt, &self.db, &self.attempts) {
             self.db.change(attempt.task, |task| task.suspicion = Some(Box::new(verdict.suspicion)));
+            let is_culprit = verdict.budget == Budget::Counts && verdict.suspicion.is_prime;
+            let reason = reason + if is_culprit { "; this task is the likely cause of a crash" } else { "" };
             self.finish_attempt(now, attempt, AttemptEnd::Lost { reason }, verdict.budget);
         } else {
             self.finish_attempt(now, attempt, AttemptEnd::Lost { reason }, Budget::Counts);
@@ -319,8 +321,7 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
             }
             retry::after_loss(spec.retries, task.failed, task.lost, spec.on_lost)
         }
-        // Every check but the last one has been snoozed.
-        _ if proto::task::poll::is_not_yet(spec, end) => {
+        _ if has_polled_too_long(spec, end, overdue) => {
             task.failed += 1;
             Next::Final(TaskState::TimedOut)
         }
@@ -338,6 +339,13 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
             retry::after_failure(spec.retries, task.failed, task.lost, timed_out, jitter)
         }
     }
+}
+
+/// Returns true if a check that was not snoozed has reported "not yet", or was terminated at the deadline.
+fn has_polled_too_long(spec: &TaskSpec, end: &AttemptEnd, overdue: bool) -> bool {
+    let was_terminated = retry::timed_out(end, overdue) && !matches!(end, AttemptEnd::NoProgress { .. });
+    spec.rules().poll.is_some()
+        && (poll::is_not_yet(spec, end) || was_terminated && spec.run_timeout_ms.is_none())
 }
 
 /// Removes the record of the attempt before `number` if that attempt never started. Of several such attempts in a row, only the

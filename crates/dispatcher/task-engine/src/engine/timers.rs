@@ -89,7 +89,7 @@ impl Engine {
     /// Sets the timer after which the leader itself terminates an attempt, in case its runner does not do so after the run timeout.
     pub(super) fn set_run_deadline(&mut self, now: Instant, attempt: AttemptId) {
         let timeout = self.db.get(attempt.task).and_then(|task| {
-            Some(task.spec.run_timeout_ms?.saturating_add(task.spec.rules().stop_grace_ms.unwrap_or(0)))
+            Some(task.attempt_timeout_ms()?.saturating_add(task.spec.rules().stop_grace_ms.unwrap_or(0)))
         });
         if let (Some(timeout), Some(_)) = (timeout, self.attempts.get(attempt)) {
             let at = now + Duration::from_millis(timeout) + OVERDUE_MARGIN;

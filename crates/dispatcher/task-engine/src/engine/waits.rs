@@ -12,6 +12,7 @@ use task_store::{Task, TaskEvent, Transition};
 
 use super::Engine;
 use crate::dependencies::{is_met, pending_dependencies, unmet};
+use crate::suspects::is_prime;
 use crate::values::starts::need_of;
 
 /// Upper bound on the completions that are delivered to dependents in one turn, so that requests are not delayed.
@@ -21,7 +22,9 @@ impl Engine {
     /// Returns the task's position in the queue. This does not change while the task waits. For a task that takes turns
     /// with other fairness keys, it is the position within its key.
     pub fn place(&self, task: &Task) -> Place {
-        Place::new(task.spec.priority, task.ranks_from_ms(), self.settings.priority_ageing, task.order())
+        // A prime suspect must crash its worker before the other suspects have started again.
+        let priority = if is_prime(task) { i32::MAX } else { task.spec.priority };
+        Place::new(priority, task.ranks_from_ms(), self.settings.priority_ageing, task.order())
     }
 
     /// Makes a task wait according to its state: for its dependencies, its start time or a free slot.

@@ -189,6 +189,14 @@ impl Engine {
         why_quota(&self.fleet, need)
             .or_else(|| self.log_space.why_no_space(&self.db, task))
             .or_else(|| self.start_conditions.why_held(now, &self.db, &self.jobs, &self.attempts, task))
+            .or_else(|| {
+                let (lock, suspect) = self.suspects.reserved_lock(task)?;
+                let reason = format!(
+                    "the lock {:?} is reserved for task {suspect}, which was lost with its worker",
+                    lock.key
+                );
+                Some(Explanation::without_hint(reason))
+            })
     }
 
     /// Explains why a queued run does not start.

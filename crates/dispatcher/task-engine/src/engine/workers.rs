@@ -197,6 +197,9 @@ impl Engine {
                 self.enqueue(now, id);
             }
         }
+        for key in self.suspects.free_locks(&self.db) {
+            self.recheck_lock(&key);
+        }
         // Silence during this leader's own outage is no evidence of a failure.
         let knows_workers = self.workers.are_all_known(self.fences.serving_for(now));
         self.fleet.set_knows_workers(knows_workers);

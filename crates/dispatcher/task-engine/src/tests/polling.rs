@@ -1,8 +1,9 @@
 //! Commands that poll for a condition.
 
+use attempts::Budget;
 use proto::TaskId;
 use proto::level;
-use proto::task::{Limit, Rules, TaskSpec, TaskState};
+use proto::task::{AttemptEnd, Limit, Rules, TaskSpec, TaskState};
 use task_store::Task;
 
 use super::Cluster;
@@ -77,6 +78,20 @@ fn an_error_uses_a_retry_and_does_not_extend_the_deadline() {
     cluster.round(1);
     assert_eq!(cluster.state_of(id), TaskState::Scheduled);
     assert_eq!(task(&cluster, id).poll_deadline_ms(), deadline_ms);
+}
+
+#[test]
+fn a_check_that_hangs_is_terminated_soon_after_the_deadline_without_a_retry() {
+    let (mut cluster, id) = start(15_000);
+    cluster.round(1);
+    cluster.pass(10_000);
+    let attempt = cluster.running()[0];
+    assert_eq!(task(&cluster, id).attempt_timeout_ms(), Some(65_000));
+    let now = cluster.now();
+    cluster.core.engine.finish_attempt(now, attempt, AttemptEnd::TimedOut, Budget::Counts);
+    assert_eq!(cluster.state_of(id), TaskState::TimedOut);
+    let cause = why_finished(task(&cluster, id));
+    assert!(cause.contains("a check did not finish within the poll timeout of 15"), "{cause}");
 }
 
 #[test]

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Task;
 
+/// The time for which a check without a run timeout may run beyond the deadline, in milliseconds.
+const OVERTIME_MS: u64 = 60_000;
+
 /// The summary of a task's checks since its submission or its last manual retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Polling {
@@ -32,6 +35,17 @@ impl Task {
     pub fn is_last_check(&self) -> bool {
         let times = self.attempts.last().zip(self.poll_deadline_ms());
         times.is_some_and(|(attempt, deadline_ms)| attempt.assigned_ms >= deadline_ms)
+    }
+
+    /// Returns the time after which the newest attempt is terminated, in milliseconds. The deadline limits a
+    /// check that has no run timeout, so that polling also ends if a check hangs.
+    pub fn attempt_timeout_ms(&self) -> Option<u64> {
+        self.spec.run_timeout_ms.or_else(|| {
+            let timeout_ms = self.spec.rules().poll.as_ref()?.timeout_ms?;
+            let since_ms = self.polling().map_or(u64::MAX, |it| it.since_ms);
+            let elapsed_ms = self.attempts.last()?.assigned_ms.saturating_sub(since_ms);
+            Some(timeout_ms.saturating_sub(elapsed_ms).saturating_add(OVERTIME_MS))
+        })
     }
 
     /// Records the outcome of the running attempt if it calls for another check. Returns the time until that

@@ -1,9 +1,12 @@
 //! Crashes of single-process workers.
 
+use std::collections::BTreeMap;
+
 use proto::TaskId;
 use proto::level::Feature;
-use proto::task::{LostPolicy, TaskSpec, TaskState};
+use proto::task::{Limit, LostPolicy, TaskSpec, TaskState};
 use proto::worker::WorkerOutcome;
+use task_store::Task;
 
 use super::Leader;
 use crate::Unmet;
@@ -65,6 +68,9 @@ fn only_the_crashing_task_uses_up_retries_although_new_tasks_keep_arriving() {
     assert_eq!(crashes, 6, "one makes it a suspect, one the prime suspect, and four use up its retries");
     assert!(healthy.iter().all(|id| lost(&leader, *id) == 0 && leader.state(*id) == TaskState::Queued));
 
+    let error = leader.result(poison).error.unwrap().message;
+    assert!(error.contains("this task is the likely cause of a crash"), "{error}");
+
     leader.core.engine.retry_task(leader.now(), poison, Unmet::Reject).unwrap();
     assert_eq!(leader.core.db().get(poison).unwrap().suspicion, None);
 }
@@ -121,16 +127,20 @@ fn outages_neither_serialize_tasks_for_long_nor_give_unlimited_retries() {
     for (outage, separation_minutes) in (1_u32..).zip([5, 20, 80, 80, 80]) {
         assert_eq!(crash(&mut leader), tasks);
         assert_eq!(tasks.map(|id| lost(&leader, id)), [outage.saturating_sub(4); 8]);
-        leader.ms += (separation_minutes - 1) * MINUTE_MS;
+        // The separations end at eighths of that time.
+        leader.ms += separation_minutes * MINUTE_MS * 7 / 16;
         leader.fail_over();
         leader.pass(100);
         let mut probe = worker(&leader);
         let started = leader.starts(&mut probe);
-        assert_eq!(started.len(), 1);
-        probe.end(started[0], WorkerOutcome::Declined);
+        assert!((3..=4).contains(&started.len()), "{started:?}");
+        for attempt in started {
+            probe.end(attempt, WorkerOutcome::Declined);
+        }
         probe.request.leaving = true;
         leader.sync(&mut probe);
-        leader.pass(MINUTE_MS);
+        leader.ms += separation_minutes * MINUTE_MS * 9 / 16;
+        leader.pass(100);
     }
 }
 
@@ -161,5 +171,84 @@ fn other_losses_use_up_a_retry() {
         leader.sync(&mut worker);
         leader.pass(FENCE_MS + 100);
         assert_eq!(lost(&leader, tasks[0]), 1, "{row:?}");
+    }
+}
+
+#[test]
+fn a_waiting_suspect_is_not_overtaken_by_a_task_that_shares_its_lock() {
+    for is_cancelled in [false, true] {
+        let mut leader = leader();
+        let mut locked = task(&[]);
+        locked.rules.as_mut().unwrap().limits.push(Limit { key: "account".to_owned(), max: 1 });
+        let [other] = submit(&mut leader);
+        let [first, second] = [(); 2].map(|()| leader.submit(locked.clone()));
+        assert_eq!(crash(&mut leader), [other, first]);
+        leader.fail_over();
+        let mut worker = worker(&leader);
+        assert_eq!(starts(&mut leader, &mut worker), [other]);
+        if is_cancelled {
+            leader.core.engine.cancel_task(leader.now(), first).unwrap();
+        } else {
+            finish(&mut worker, other);
+            assert_eq!(starts(&mut leader, &mut worker), [first]);
+            finish(&mut worker, first);
+        }
+        leader.pass(100);
+        assert_eq!(starts(&mut leader, &mut worker), [second]);
+    }
+}
+
+/// The behavior of each attempt of a task.
+#[derive(Clone, Copy, Debug)]
+struct Handler {
+    seconds: u64,
+    crashes: bool,
+}
+
+/// Runs the tasks on one worker, which restarts after each crash, and returns their final records.
+fn run_to_end(leader: &mut Leader, handlers: &BTreeMap<TaskId, Handler>) -> BTreeMap<TaskId, Task> {
+    let mut finished = BTreeMap::new();
+    let mut process = worker(leader);
+    let mut ends_ms = BTreeMap::new();
+    while finished.len() < handlers.len() {
+        assert!(leader.ms < 24 * 60 * MINUTE_MS, "the tasks make no progress");
+        process.request.slots = 32;
+        let started = starts(leader, &mut process).into_iter();
+        ends_ms.extend(started.map(|id| (id, leader.ms + handlers[&id].seconds * 1_000)));
+        leader.ms += 1_900;
+        leader.pass(100);
+        for task in handlers.keys().filter_map(|id| leader.core.db().get(*id)) {
+            if task.state().is_final() {
+                finished.entry(task.id()).or_insert_with(|| task.clone());
+            }
+        }
+        let ended: Vec<_> = ends_ms.extract_if(.., |_, ms| *ms <= leader.ms).map(|(id, _)| id).collect();
+        if ended.iter().any(|id| handlers[id].crashes) {
+            process = worker(leader);
+            ends_ms.clear();
+        } else {
+            ended.into_iter().for_each(|id| finish(&mut process, id));
+        }
+    }
+    finished
+}
+
+#[test]
+fn healthy_tasks_keep_their_retries_however_long_they_run() {
+    // The columns are the number of healthy tasks, their duration, and the times to a crash, in seconds.
+    for row @ (count, seconds, crashes) in
+        [(31, 3_600, &[0][..]), (30, 600, &[0, 20]), (31, 3_600, &[20]), (1, 1_800, &[600])]
+    {
+        let mut leader = leader();
+        let mut all = vec![Handler { seconds, crashes: false }; count];
+        for seconds in crashes {
+            all.insert(count / 2, Handler { seconds: *seconds, crashes: true });
+        }
+        let handlers: BTreeMap<_, _> = all.into_iter().map(|it| (leader.submit(task(&[])), it)).collect();
+        for (id, task) in run_to_end(&mut leader, &handlers) {
+            let expected =
+                if handlers[&id].crashes { (TaskState::Dead, 4) } else { (TaskState::Succeeded, 0) };
+            assert_eq!((task.state(), task.lost), expected, "{row:?}");
+        }
     }
 }
