@@ -269,5 +269,5 @@ async fn a_command_runs_where_its_secret_is() {
     }
     let view = until(&term.handle, &runners, id, |view| view.state.is_final()).await;
     let note = view.note.expect("it says why");
-    assert!(note.contains("--secret vault (n1 and n2: /s has no such file)"), "{note}");
+    assert!(note.contains("secret or env_file \"vault\" (n1 and n2: /s has no such file)"), "{note}");
 }
