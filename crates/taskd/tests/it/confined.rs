@@ -374,7 +374,7 @@ async fn a_secret_reaches_its_command_and_nothing_else() {
     let ended = cluster.reaches(&missing, &["failed", "succeeded"]).await;
     let note = ended["note"].as_str().unwrap();
     for says in [
-        "--secret vault-db (n1: ",
+        "secret or env_file \"vault-db\" (n1: ",
         secrets.to_str().unwrap(),
         "file not found in",
         "add it to that directory",
