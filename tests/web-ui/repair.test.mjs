@@ -92,3 +92,37 @@ test("the duration of a run excludes the time for which it waited", options, asy
   await shown(".bars td.number", "42");
   assert.deepEqual(await page.locator(".bars td.number").allTextContents(), ["42 s", "–"]);
 });
+
+test("Run again keeps a date parameter equal to the nominal date", options, async () => {
+  await define("dated", { job: "daily-load" });
+  await api("POST", "schedules/dated/backfill", { from: "2025-01-01", to: "2025-01-01" });
+  await visit("#job?name=daily-load");
+  await page.locator("main a.open[href^='#task']").first().click();
+  const runAgain = async (label, keepsDate) => {
+    await shown("article header .state", "succeeded");
+    await page.locator(".parameters").waitFor();
+    await click("Run again…", "article header");
+    await shown("#repeats-hint", /TASKD_DATE is \d{4}-/);
+    assert.equal(await page.getByLabel("day").inputValue(), "");
+    await page.getByLabel(label).setChecked(keepsDate);
+    await click("Start run", ".run-form");
+    await shown("#output", /parameter (\S+), variable \1/);
+    return (await page.locator("#output").innerText()).match(/variable (\S+)/)[1];
+  };
+  assert.equal(await runAgain("Keep the scheduled time", true), "2025-01-01");
+  await shown("article", "2025-01-01 00:00:00 UTC");
+  await shown("article", "dated, repetition");
+  const today = await runAgain("Keep the scheduled time", false);
+  assert.notEqual(today, "2025-01-01");
+  assert.equal(await runAgain("Keep the date", true), today);
+});
+
+test("a polling step shows what it waits for", options, async () => {
+  const { id } = await api("POST", "jobs/await-file/runs", {});
+  await visit(`#task?id=${id}`);
+  await shown("article .dim", "polls");
+  await shown("article", "last check: exit 1");
+  await shown("td.end", "not yet");
+  assert.deepEqual(await unfit(page), []);
+  await api("POST", `tasks/${id}/cancel`, {});
+});

@@ -116,10 +116,25 @@ function field(param, form) {
 }
 
 /** @type {(run: RepeatedRun) => Html} */
-const repetition = ({ id, tick_ms }) => html`<div class="field">
-  <label><input type="checkbox" name="repeats" value=${id} checked aria-describedby="repeats-hint" /> Keep the scheduled time</label>
-  <p id="repeats-hint" class="dim">${tick_ms === undefined ? "The nominal date is the same" : html`<code>TASKD_TICK</code> is ${new Date(tick_ms).toISOString().replace(".000", "")},`} as in the earlier run.</p>
-</div>`;
+function repetition({ id, tick_ms, date }) {
+  const tick = tick_ms === undefined ? "" : new Date(tick_ms).toISOString().replace(".000", "");
+  const values = Object.entries({ TASKD_DATE: date, TASKD_TICK: tick }).filter(([, value]) => value);
+  return html`<div class="field">
+    <label><input type="checkbox" name="repeats" value=${id} checked aria-describedby="repeats-hint" /> Keep the ${tick ? "scheduled time" : "date"}</label>
+    <p id="repeats-hint" class="dim">${values.map(([name, value], at) => html`${at > 0 ? " and " : ""}<code>${name}</code> is ${value}`)}, as in the earlier run.</p>
+  </div>`;
+}
+
+/** Returns the values that a repetition starts with. A parameter that had the run's date is left empty, so that it
+ * equals TASKD_DATE whether or not that date is kept.
+ * @type {(job: JobView, draft: typeof s.draft) => Record<string, string>} */
+function initialValues({ params }, draft) {
+  const values = { ...draft?.params };
+  for (const { name, from_date } of params) {
+    if (from_date && values[name] === draft?.repeats?.date) delete values[name];
+  }
+  return values;
+}
 
 /** Replaces the form for a caller who cannot start the job. The server hides defaults and choices from such a caller.
  * @type {(job: JobView) => Html} */
@@ -132,7 +147,7 @@ const readOnly = ({ params }) => html`<div class="parameters">
 export function runForm(job) {
   if (!canStart(job.name)) return readOnly(job);
   const draft = s.draft?.job === job.name ? s.draft : null;
-  const form = (s.form ??= { initial: draft?.params ?? {}, repeats: draft?.repeats, busy: false, problem: "", invalid: "" });
+  const form = (s.form ??= { initial: initialValues(job, draft), repeats: draft?.repeats, busy: false, problem: "", invalid: "" });
   s.draft = null;
   const why = may(undefined, job.name);
   /** @param {On<HTMLFormElement>} event */

@@ -345,9 +345,8 @@ export const orders = {
   repeatRun: (id) => attempt(() => repeatRun(id, s.task.why.outdated.schedule)),
   runAgain(job) {
     const { id, spec } = s.task.view;
-    // A manual run has no tick, but its repair is for the same date.
-    const keepsTime = spec.origin || (spec.nominal && s.task.why.outdated);
-    s.draft = { job, params: s.run?.params ?? {}, repeats: keepsTime && { id, tick_ms: spec.origin?.tick_ms } };
+    const repeats = { id, tick_ms: spec.origin?.tick_ms, date: spec.nominal?.local_time.slice(0, 10) };
+    s.draft = { job, params: s.run?.params ?? {}, repeats: spec.origin || spec.nominal ? repeats : null };
     location.hash = toJob(job);
   },
   resume: () => attempt(async () => {

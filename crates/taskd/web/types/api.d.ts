@@ -38,7 +38,7 @@ interface TaskSpec {
   payload?: string | number[];
   kind: string;
   idempotency_key?: string | null;
-  origin?: { schedule: string; tick_ms: number; backfill?: boolean } | null;
+  origin?: { schedule: string; tick_ms: number; backfill?: boolean; repetition?: boolean } | null;
   nominal?: { local_time: string; zone: string };
   owner?: string | null;
   rules?: { job?: string | null; worker?: boolean; workflow?: boolean; fan_out?: object | null; poll?: object | null; step?: { job?: string; node?: string | null } | null } | null;

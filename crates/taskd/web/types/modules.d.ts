@@ -188,6 +188,8 @@ interface Match {
 interface RepeatedRun {
   id: string;
   tick_ms?: number;
+  /** The nominal date, such as 2026-12-01. */
+  date?: string;
 }
 
 /** The state of a job's run form. `id` is the task ID under which `values` were last submitted. */
