@@ -24,7 +24,6 @@ mod commands;
 mod configure;
 mod range;
 mod repetitions;
-mod slots;
 mod stall_report;
 mod stalls;
 #[cfg(test)]
@@ -32,6 +31,7 @@ mod tests;
 mod ticks;
 mod timers;
 mod views;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,8 +11,8 @@ use task_store::Schedule;
 
 use crate::Schedules;
 use crate::commands::{missing, schedule_bytes};
-use crate::slots::slot_message;
 use crate::stalls::{RUNS_MAX, waiting_runs};
+use crate::waits::wait_message;
 
 /// Number of future ticks that are shown for one schedule.
 const SHOWN: usize = 5;
@@ -99,7 +99,7 @@ impl Schedules {
                 .stall_message(engine, now, schedule)
                 .or_else(|| self.errors.get(&key).map(ToString::to_string))
                 .or(ahead),
-            waiting: slot_message(engine, now, name),
+            waiting: wait_message(engine, now, name),
             zone_data: Some(cron::zone_data().to_owned()),
             runs: Vec::new(),
             recent: recent_runs(engine, name),

@@ -32,7 +32,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
              \"next_ms\": [times of the next runs; only one in a list],
              \"counts\": {\"tasks\", \"overlapped\", \"missed\"},
              \"trouble\": SENTENCE or null,
-             \"waiting\": SENTENCE, if a run waits for a slot,
+             \"waiting\": SENTENCE, if a run waits for a slot or polls,
              \"zone_data\": IANA time zone database version, such as \"2026f\",
              \"backfill\": BACKFILL, if there is one}
   BACKFILL  {\"first_ms\", \"last_ms\", \"parallel\", \"total\", \"active\",

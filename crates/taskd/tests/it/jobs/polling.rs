@@ -80,3 +80,23 @@ async fn polling_ends_at_the_timeout_or_with_an_error_and_a_retry_starts_over() 
     let retried = cluster.reaches(&id, &["timed_out"]).await;
     assert!(retried["attempt_count"].as_u64().unwrap() >= checks + 2, "{retried:#}");
 }
+
+#[tokio::test]
+async fn a_schedule_reports_that_its_run_or_a_step_polls() {
+    let cluster = Cluster::start(1).await;
+    let poll = "command = ['false'], poll_timeout = '1d', poll_interval = '1h'";
+    let config = format!(
+        "schedule.plain = {{ cron = '@yearly', {poll} }}\n\
+         schedule.piped = {{ cron = '@yearly', job = 'import' }}\n\
+         job.import.step.arrive = {{ {poll} }}"
+    );
+    apply(&cluster, &config).await;
+    for (name, subject) in [("plain", "task"), ("piped", "a step of run")] {
+        let run = succeeds(&cluster, &["schedule", "trigger", name]).await.stdout;
+        let note = format!("{name}: {subject} {} is polling for a condition until 2", run.trim());
+        until("the list has the note", SOON, async || {
+            cluster.cli(&["schedule", "list"]).await.stdout.contains(&note).then_some(())
+        })
+        .await;
+    }
+}
