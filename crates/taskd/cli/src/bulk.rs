@@ -122,7 +122,7 @@ async fn all_pages(
     let mut order = BulkOrder { as_of_ms: Some(total.as_of_ms), ..order.clone() };
     while total.next.is_some() {
         order.filter.after = total.next.take();
-        let page = send(&order).await.inspect_err(|_| {
+        let mut page = send(&order).await.inspect_err(|_| {
             if total.done > 0 {
                 output::eprint_line(&format!(
                     "taskd: requeued at least {} before the following error",
@@ -130,6 +130,7 @@ async fn all_pages(
                 ));
             }
         })?;
+        page.warnings.retain(|warning| !total.warnings.contains(warning));
         append(&mut total, page);
     }
     Ok(total)

@@ -36,6 +36,7 @@ export async function allPages(send, fields) {
     total.refused.push(...page.refused);
     total.refused_more += page.refused_more + total.refused.splice(REFUSED_MAX).length;
     for (const [reason, number] of Object.entries(page.omitted ?? {})) omitted[reason] = (omitted[reason] ?? 0) + number;
+    total.warnings = [...new Set([...(total.warnings ?? []), ...(page.warnings ?? [])])];
     total.next = page.next;
   }
   return { ...total, omitted };

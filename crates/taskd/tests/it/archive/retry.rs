@@ -95,3 +95,37 @@ async fn archived_failures_are_reported_and_retried_once() {
     assert_eq!(retry().await["matched"], 0);
     assert_eq!(cluster.task(&ids[0]).await["state"], "succeeded");
 }
+
+#[tokio::test]
+async fn the_retry_of_an_archived_run_reports_that_it_uses_the_stored_definition() {
+    let (dir, http) = (tempfile::tempdir().unwrap(), free_addresses(1).remove(0));
+    let cluster = Cluster::start_with(1, |config| {
+        archive_and_purge(config, &dir.path().join("archive"));
+        config.set_quoted("tasks.retention_age", "1s");
+        config.set_quoted("http.listen", &http);
+    })
+    .await;
+    let cli = async |line: &str| cluster.cli(&line.split(' ').collect::<Vec<_>>()).await;
+    let define = async |flags: &str| {
+        let added = cli(&format!("schedule add s --cron @yearly --worker --kind {KIND} {flags}")).await;
+        assert_eq!(added.code, 0, "{added:?}");
+    };
+    define("--payload stored").await;
+    cli("schedule backfill s --from 2025-01-01 --to 2025-01-01").await;
+    work(&http, 1, "failed").await;
+    archived(&cluster).await;
+    define("--payload current --replace").await;
+
+    let listed = cli("task list --history --schedule s -o json").await.json();
+    let run = listed["tasks"][0]["id"].as_str().unwrap();
+    let command = format!("schedule trigger s --again {run}");
+    cli(&format!("task retry {run}")).await.refused(1, &["uses the stored definition", &command]);
+    for flag in ["--dry-run", "--yes"] {
+        let report = cli(&format!("task retry --schedule s --history {flag}")).await.stdout;
+        assert_eq!(report.matches("retried with their stored definition").count(), 1, "{report}");
+        assert!(report.contains("taskd schedule trigger s --again RUN"), "{report}");
+    }
+    assert_eq!(work(&http, 1, "succeeded").await, [("stored".to_owned(), 2)]);
+    assert_eq!(cli(&command).await.code, 0);
+    assert_eq!(work(&http, 1, "succeeded").await, [("current".to_owned(), 1)]);
+}

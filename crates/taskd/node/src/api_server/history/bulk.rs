@@ -3,6 +3,7 @@
 //! With `history` in its filter, a retry proceeds in pages. The first page covers the task log, and each further one covers a page of
 //! the archive. In this order, a task that is purged in the meantime is not missed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of tasks that are restored in one commit. Their payloads occupy at most 25 MiB.
 const RESTORE_TASKS_MAX: usize = 100;
+
+/// The number of schedules that one page names in its warnings.
+const SCHEDULES_NAMED_MAX: usize = 5;
 
 /// The call that carries a bulk request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,6 +165,7 @@ impl History {
         let payloads = LargePayloads::default();
         let selector = payloads.collecting(call.selector(order)?);
         let mut tasks = self.next_archived(archive, order, selector, &mut done).await?;
+        done.warnings = stored_definition_warnings(&tasks);
         let matched = tasks.len() as u64;
         let Some(expect) = order.expect else { return Ok(BulkDone { matched, ..done }) };
         if matched > expect {
@@ -228,6 +233,24 @@ impl History {
         done.next = page.next;
         Ok(tasks)
     }
+}
+
+/// Returns warnings about the runs of schedules among archived tasks, whose definitions are not compared with
+/// the current ones. They name no run, so that clients can merge those of several pages.
+fn stored_definition_warnings(tasks: &[TaskView]) -> Vec<String> {
+    let names: BTreeSet<_> =
+        tasks.iter().filter_map(|task| Some(&task.spec.origin.as_ref()?.schedule)).collect();
+    let warning = |subject: &str, name: &str| {
+        format!(
+            "archived runs of {subject} are retried with their stored definition, even if it has changed; \
+             to use the current one, run taskd schedule trigger {name} --again RUN"
+        )
+    };
+    let named = names
+        .iter()
+        .take(SCHEDULES_NAMED_MAX)
+        .map(|name| warning(&format!("schedule {name}"), name.as_str()));
+    named.chain((names.len() > SCHEDULES_NAMED_MAX).then(|| warning("further schedules", "NAME"))).collect()
 }
 
 /// Returns warnings about records that could match `filter` but are not in the archive.

@@ -137,9 +137,16 @@ impl History {
         let (id, state) = (task.id, task.state);
         let changed = action.participle();
         let repetition = repeat_command(&task).map(|it| format!("; to run the current definition, run {it}"));
+        let restoration = format!(
+            " by its ID; select it with a filter and --history{}",
+            repetition
+                .as_ref()
+                .map(|it| format!(", which uses the stored definition{it}"))
+                .unwrap_or_default()
+        );
         let hint = match action {
             TaskAction::Retry if dispatcher::is_restorable(&task) && state != TaskState::Succeeded => {
-                " by its ID; select it with a filter and --history"
+                &restoration
             }
             TaskAction::Retry => repetition.as_deref().unwrap_or("; to run it again, submit a new task"),
             _ => "",
