@@ -141,14 +141,18 @@ async fn runs(client: &Client, output: Output, args: &RunsArgs) -> Result<Exit, 
         client.jobs(args.job.clone()).await?;
     }
     let structured = || {
-        let runs = runs.iter().map(|(job, run)| {
+        let runs = runs.iter().map(|Listed { job, run, date }| {
             let mut run = json(run);
             run["job"] = json!(job);
+            if let Some(date) = date {
+                run["date"] = json!(date);
+            }
             run
         });
         json!({ "runs": runs.collect::<Vec<_>>() })
     };
-    output.either(structured, || describe::runs(runs.iter().map(|(job, run)| (job, run)), args.history))?;
+    let rows = runs.iter().map(|it| (&it.job, &it.run, it.date.as_deref()));
+    output.either(structured, || describe::runs(rows, args.history))?;
     if has_more && !output.is_json() {
         output::eprint_line(&format!("showing the latest {} runs; increase --limit for more", runs.len()));
     }
@@ -158,8 +162,16 @@ async fn runs(client: &Client, output: Output, args: &RunsArgs) -> Result<Exit, 
     Ok(Exit::Ok)
 }
 
-/// Runs with their jobs, and whether there are more than the limit.
-type Runs = (Vec<(JobName, RunSummary)>, bool);
+/// A run in a list.
+struct Listed {
+    job: JobName,
+    run: RunSummary,
+    /// The nominal date, if the run belongs to a schedule.
+    date: Option<String>,
+}
+
+/// Runs, and whether there are more than the limit.
+type Runs = (Vec<Listed>, bool);
 
 /// Lists the retained and the archived runs that were submitted in `period`. Warns if the archive cannot be read.
 async fn all_runs(client: &Client, args: &RunsArgs, period: ListFilter) -> Result<Runs, CallError> {
@@ -168,9 +180,9 @@ async fn all_runs(client: &Client, args: &RunsArgs, period: ListFilter) -> Resul
     let (mut runs, mut has_more) = matching_runs(client, args, period).await?;
     match matching_runs(client, args, finished).await {
         Ok((finished, has_more_finished)) => {
-            let retained: BTreeSet<_> = runs.iter().map(|(_, run)| run.id).collect();
-            runs.extend(finished.into_iter().filter(|(_, run)| !retained.contains(&run.id)));
-            runs.order_by_key(|(_, run)| Reverse(run.submitted_ms));
+            let retained: BTreeSet<_> = runs.iter().map(|it| it.run.id).collect();
+            runs.extend(finished.into_iter().filter(|it| !retained.contains(&it.run.id)));
+            runs.order_by_key(|it| Reverse(it.run.submitted_ms));
             has_more |= has_more_finished || runs.len() > args.limit as usize;
             runs.truncate(args.limit as usize);
         }
@@ -204,7 +216,7 @@ async fn granted_runs(client: &Client, args: &RunsArgs, filter: &ListFilter) -> 
         let page = list::pages(client, filter, args.limit).await?;
         has_more |= page.next.is_some();
         runs.extend(page.tasks.iter().filter_map(summary));
-        runs.order_by_key(|(_, run)| {
+        runs.order_by_key(|Listed { run, .. }| {
             Reverse(run.finished_ms.filter(|_| args.history).unwrap_or(run.submitted_ms))
         });
         has_more |= runs.len() > args.limit as usize;
@@ -213,8 +225,8 @@ async fn granted_runs(client: &Client, args: &RunsArgs, filter: &ListFilter) -> 
     Ok((runs, has_more))
 }
 
-fn summary(task: &TaskView) -> Option<(JobName, RunSummary)> {
-    let summary = RunSummary {
+fn summary(task: &TaskView) -> Option<Listed> {
+    let run = RunSummary {
         id: task.id,
         state: task.state,
         owner: task.spec.owner.as_deref().map(str::to_owned),
@@ -224,7 +236,8 @@ fn summary(task: &TaskView) -> Option<(JobName, RunSummary)> {
         backfill_ms: task.spec.origin.as_deref().filter(|it| it.backfill).map(|it| it.tick_ms),
         params: task.params.clone(),
     };
-    Some((task.spec.rules().job.clone()?, summary))
+    let nominal = task.spec.nominal.as_ref().filter(|_| task.spec.origin.is_some());
+    Some(Listed { job: task.spec.rules().job.clone()?, run, date: nominal.map(|it| it.date().to_owned()) })
 }
 
 async fn status(client: &Client, output: Output, args: &StatusArgs) -> Result<Exit, Failure> {

@@ -28,7 +28,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   list                {\"jobs\": [JOB…]}
   show                JOB
   run                 {\"id\", \"existing\": bool}
-  runs                {\"runs\": [SUMMARY with \"job\"…]}
+  runs                {\"runs\": [SUMMARY with \"job\", and \"date\" if scheduled…]}
   status, run --wait  RUN
   resume              {\"run\", \"cleanups\": [NAME…], \"outdated\": bool,
                        \"kept_before_rollback\": [NAME…] if there are any,

@@ -55,7 +55,7 @@ pub(super) fn job(job: &JobView) -> String {
     if !job.commands.is_empty() {
         parts.push(table(&["STEP", "COMMAND"], &commands.collect::<Vec<_>>()));
     }
-    parts.push(runs(job.recent.iter().map(|run| (&job.name, run)), false));
+    parts.push(runs(job.recent.iter().map(|run| (&job.name, run, None)), false));
     parts.join("\n\n")
 }
 
@@ -83,12 +83,13 @@ pub(super) fn plan(plan: &ResumePlan) -> String {
     }
 }
 
-/// Formats a table of runs. With `is_history`, it shows their finish times instead of their ages.
+/// Formats a table of runs with their jobs and nominal dates.
+/// With `is_history`, it shows their finish times instead of their ages.
 pub(super) fn runs<'a>(
-    runs: impl Iterator<Item = (&'a JobName, &'a RunSummary)>,
+    runs: impl Iterator<Item = (&'a JobName, &'a RunSummary, Option<&'a str>)>,
     is_history: bool,
 ) -> String {
-    let row = |(job, run): (&JobName, &RunSummary)| {
+    let row = |(job, run, date): (&JobName, &RunSummary, Option<&str>)| {
         let cells = vec![
             run.id.to_string(),
             job.to_string(),
@@ -103,6 +104,7 @@ pub(super) fn runs<'a>(
             run.params
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))
+                .chain(date.map(|date| format!("(date {date})")))
                 .chain(run.backfill_ms.map(|ms| format!("(for {})", cron::rfc3339(ms))))
                 .collect::<Vec<_>>()
                 .join(" "),

@@ -6,6 +6,8 @@ use harness::until;
 use serde_json::Value;
 
 use super::runs::{apply, succeeds};
+use crate::released::release::Release;
+use crate::support::node::TASKD;
 use crate::support::{Cluster, SOON, lines};
 
 /// Returns a job that records its variables and its parameter, and fails until the file `fixed` exists.
@@ -55,6 +57,12 @@ async fn a_run_keeps_its_date_after_a_change_of_zone_and_leader() {
     assert_eq!(lines(&dir.join("seen")), expected);
     let shown = succeeds(&cluster, &["job", "status", id]).await.stdout;
     assert!(shown.contains("2025-03-29 23:30:00 America/Nuuk"), "{shown}");
+    let listed = succeeds(&cluster, &["job", "runs", "report"]).await.stdout;
+    assert_eq!(listed.matches("(date 2025-03-29)").count(), 3, "{listed}");
+    assert_eq!(
+        succeeds(&cluster, &["job", "runs", "-o", "json"]).await.json()["runs"][2]["date"],
+        "2025-03-29"
+    );
     let invalid = cluster.cli(&["job", "run", "report", "--param", "day=2025-02-29"]).await;
     invalid.refused(2, &["parameter day", "expected a date"]);
 }
@@ -107,4 +115,35 @@ async fn cleanups_and_failure_hooks_have_the_date_of_their_run() {
         until("both have run", SOON, async || Some(lines(&seen)).filter(|it| it.len() == 2)).await;
     found.sort();
     assert_eq!(found, ["cleanup", "hook"].map(|who| format!("{who} 2025-03-29T23:30:00 Asia/Tokyo")));
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
+async fn a_command_that_reads_the_date_causes_a_warning_until_the_upgrade_is_finished() {
+    let release = Release::all().into_iter().find(|release| release.level() == 6).unwrap();
+    let Some(old) = release.program_or_skip() else { return };
+    let mut cluster = Cluster::embedded(|_| ());
+    cluster.node_mut("n1").program = old;
+    cluster = cluster.started().await;
+    assert!(cluster.node_mut("n1").stop().await.0.success());
+    cluster.node_mut("n1").program = TASKD.into();
+    cluster = cluster.started().await;
+
+    let file = cluster.dir.path().join("cluster.toml");
+    let warns = async |variable: &str| {
+        let text = format!("schedule.s = {{ cron = '@yearly', command = ['sh', '-c', 'echo ${variable}'] }}");
+        fs::write(&file, text).unwrap();
+        let mut warned = Vec::new();
+        for command in ["diff", "apply"] {
+            let ran = cluster.cli(&["config", command, file.to_str().unwrap()]).await;
+            assert!(command == "diff" || ran.code == 0, "{ran:?}");
+            warned.push(ran.stderr.contains(&format!("a command reads {variable}")));
+        }
+        warned
+    };
+    assert_eq!(warns("TASKD_DATE").await, [true; 2]);
+    assert_eq!(warns("TASKD_TICK").await, [false; 2]);
+    succeeds(&cluster, &["cluster", "finish-upgrade"]).await;
+    until("the warning has ended", SOON, async || (warns("TASKD_DATE").await == [false; 2]).then_some(()))
+        .await;
 }
