@@ -42,7 +42,7 @@ async function failAndCorrect(name) {
 }
 
 test("the current definition repairs a run, and becomes the schedule's result", options, async () => {
-  await failAndCorrect("export");
+  const id = await failAndCorrect("export");
   assert.deepEqual(await unfit(page), []);
   await page.setViewportSize({ width: 400, height: 900 });
   assert.ok(await page.evaluate(() => globalThis.document.documentElement.scrollWidth <= 400));
@@ -54,6 +54,17 @@ test("the current definition repairs a run, and becomes the schedule's result", 
   await shown("article header:has-text('Schedule') .state", "succeeded");
   const { runs } = await api("GET", "schedules/export");
   assert.equal(runs[0].tick_ms, runs[1].tick_ms);
+
+  await visit(`#task?id=${id}`);
+  await shown(".outdated", "has already repeated this run successfully");
+  await shown(".acknowledged", "repaired by run");
+  assert.equal(
+    await page
+      .locator("article")
+      .getByRole("button", { name: /^Retry|current definition/ })
+      .count(),
+    0,
+  );
 });
 
 test("a retry asks which definition to use, also for a selection", options, async () => {

@@ -2,7 +2,7 @@
 //!
 //! A repetition is stored like the run of a backfill, so it follows the same rules for overlaps.
 
-use proto::api::{ApiError, ApiErrorKind};
+use proto::api::ApiError;
 use proto::backfill::{OriginalRun, Repetition};
 use proto::level::Feature;
 use proto::placement::NODE_LABEL;
@@ -63,10 +63,11 @@ fn check_no_other_repetition(engine: &Engine, schedule: &Schedule) -> Result<(),
     let other = engine.db().unfinished_backfills(name).next();
     let Some(other) = other.filter(|_| schedule.spec.overlap != Overlap::Allow) else { return Ok(()) };
     let message = format!(
-        "run {} is already repeating a run of schedule {name}, which allows no overlaps; wait for it",
+        "run {} is already repeating a run of schedule {name}; wait for it, or use taskd schedule backfill",
         other.id()
     );
-    Err(ApiError::new(ApiErrorKind::Conflict, message))
+    // `job run --again` reports this conflict with the same kind.
+    Err(invalid(message))
 }
 
 /// Returns true if [`Schedules::repeat_run`] is available for the schedule.

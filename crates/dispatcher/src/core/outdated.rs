@@ -25,6 +25,8 @@ type Source = (Option<ScheduleName>, Option<JobName>);
 pub(super) struct Samples {
     runs: BTreeMap<Source, [TaskId; 2]>,
     is_incomplete: bool,
+    /// The first matching run that has been repaired, and its repetition.
+    repaired: Option<(TaskId, TaskId)>,
 }
 
 impl Samples {
@@ -33,6 +35,7 @@ impl Samples {
         if source == (None, None) || !task.can_be_retried() {
             return;
         }
+        self.repaired = self.repaired.or_else(|| Some((task.id(), task.repaired_by()?)));
         if let Some([_, last]) = self.runs.get_mut(&source) {
             *last = task.id();
         } else if self.runs.len() < SOURCES_MAX {
@@ -56,11 +59,7 @@ impl Core {
         // A client has defined a run that repeats another one, and may have changed its parameters.
         let creator = schedule.filter(|_| rules.repeats.is_none());
         let changed_schedule = creator.filter(|it| schedules::has_changed(it, run));
-        let changed_job = || {
-            let name = rules.job.as_ref()?;
-            let current = self.engine.jobs().find(name).ok()?;
-            (Definition::of(db, id)?.job != *current).then(|| format!("job {name}"))
-        };
+        let changed_job = || self.changed_job(run).map(|name| format!("job {name}"));
         let subject = changed_schedule.map(|it| format!("schedule {}", it.name())).or_else(changed_job)?;
 
         let mut outdated = Outdated::default();
@@ -83,6 +82,28 @@ impl Core {
         Some(outdated)
     }
 
+    /// Returns the job of a run if its definition differs from the run's.
+    fn changed_job<'a>(&self, run: &'a Task) -> Option<&'a JobName> {
+        let name = run.spec.rules().job.as_ref()?;
+        let current = self.engine.jobs().find(name).ok()?;
+        (Definition::of(self.db(), run.id())?.job != *current).then_some(name)
+    }
+
+    /// Adds the alternative to a new run, which would repeat the successful steps. A resumed run keeps what
+    /// it has from its schedule, so this applies only if the job alone has changed.
+    pub(super) fn offer_resume(&self, task: &Task, outdated: &mut Outdated) {
+        let run = self.db().run_of(task).unwrap_or(task);
+        let schedule = run.spec.origin.as_ref().and_then(|origin| self.db().schedule(&origin.schedule));
+        let is_schedule_changed =
+            run.spec.rules().repeats.is_none() && schedule.is_some_and(|it| schedules::has_changed(it, run));
+        let command = format!("taskd job resume --current-definition {}", run.id());
+        if self.changed_job(run).is_some() && !is_schedule_changed && outdated.remedy != command {
+            outdated
+                .reason
+                .push_str(&format!("; to use the change and keep successful steps, run {command}"));
+        }
+    }
+
     /// Returns a trailing clause that names the successful repetition of a run, or an empty string.
     pub(super) fn repair_clause(&self, run: &Task) -> String {
         let repetition = self.db().successful_repetition(run);
@@ -91,7 +112,8 @@ impl Core {
             .unwrap_or_default()
     }
 
-    /// Returns a warning for each schedule and job whose sampled runs would be retried with an old definition.
+    /// Returns a warning for each schedule and job whose sampled runs would be retried with an old
+    /// definition, and one if a run has been repaired.
     pub(super) fn outdated_warnings(&self, samples: &Samples) -> Vec<String> {
         let mut changed = samples.runs.values().filter_map(|ids| {
             let Outdated { reason, remedy, .. } =
@@ -103,6 +125,12 @@ impl Core {
             let warning = "further schedules or jobs may have changed, but a retry keeps the old definition";
             warnings.push(warning.to_owned());
         }
+        warnings.extend(samples.repaired.map(|(run, repetition)| {
+            format!(
+                "a retry repeats work that is done; for example, run {repetition} has already repeated \
+                 run {run} successfully"
+            )
+        }));
         warnings
     }
 }

@@ -64,7 +64,8 @@ impl Core {
             reason.push_str(&format!("; {dependents} dependent {tasks} cancelled as a result"));
         }
         // A task that is being cancelled would cancel its dependents again.
-        if hint.is_none() && task.state() != TaskState::Cancelling {
+        let repair = self.repair_clause(task);
+        if hint.is_none() && task.state() != TaskState::Cancelling && (repair.is_empty() || dependents > 0) {
             hint = self.retry_hint(task, dependents > 0);
         }
         if hint.is_none() && task.state() == TaskState::Running && task.run.is_none() {
@@ -72,9 +73,11 @@ impl Core {
         }
         let advice = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
-        let outdated = self.outdated(task);
-        if outdated.is_none() {
-            reason.push_str(&self.repair_clause(task));
+        let mut outdated = self.outdated(task);
+        match &mut outdated {
+            None => reason.push_str(&repair),
+            Some(outdated) if repair.is_empty() => self.offer_resume(task, outdated),
+            Some(_) => {}
         }
         Why {
             id: task.id(),

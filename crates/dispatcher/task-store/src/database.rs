@@ -22,6 +22,7 @@ mod packing;
 mod purged;
 mod queries;
 mod references;
+mod repairs;
 mod retention;
 mod runs;
 mod schedules;

@@ -15,13 +15,15 @@ use crate::output;
 /// The time in which a user can read the warning and interrupt the command.
 const PAUSE: Duration = Duration::from_secs(15);
 
-/// Warns about a retry without options, also if it keeps an old definition. It uses the task's explanation,
-/// because only operators can request a plan.
+/// Warns about a retry without options, also if it keeps an old definition or the run has been repaired.
+/// It uses the task's explanation, because only operators can request a plan.
 pub(super) async fn announce_retry(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
     let hint = match client.why(id).await {
         Ok(why) => {
             if let Some(outdated) = &why.outdated {
                 output::eprint_line(&crate::outdated::warning(outdated));
+            } else if let Some(repair) = crate::outdated::repair(&why.reason) {
+                output::eprint_line(&format!("warning: {}", output::clean(repair)));
             }
             why.remedy.filter(|hint| names_kept_steps(hint))
         }

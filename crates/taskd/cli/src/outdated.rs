@@ -6,8 +6,17 @@ use proto::task::{TaskState, TaskView};
 
 use crate::output::clean;
 
-/// Returns the warning about a change, and the hint for running the current definition, on two lines.
+/// Returns the clause of a reason that names the successful repetition of a run.
+pub(super) fn repair(reason: &str) -> Option<&str> {
+    reason.rsplit("; ").next().filter(|clause| clause.ends_with("has already repeated this run successfully"))
+}
+
+/// Returns the warning about a change. Unless the run has been repaired, a second line has the hint for
+/// running the current definition.
 pub(super) fn warning(outdated: &Outdated) -> String {
+    if repair(&outdated.reason).is_some() {
+        return format!("warning: {}", clean(&outdated.reason));
+    }
     format!(
         "warning: {}\nhint: to use the current definition, run {}",
         clean(&outdated.reason),

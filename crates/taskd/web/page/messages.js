@@ -53,9 +53,22 @@ export const keptStepsWarning = (hint) =>
  * @type {(warning: string) => boolean} */
 export const isRollbackWarning = (warning) => /\ba rollback\b/.test(warning);
 
-/** Returns true if a warning of a bulk retry concerns a changed schedule or job.
+/** Returns true if a warning of a bulk retry concerns a changed schedule or job, or a repaired run.
  * @type {(warning: string) => boolean} */
-export const isChangeWarning = (warning) => warning.includes("a retry keeps the old definition");
+export const isChangeWarning = (warning) => /a retry (keeps the old definition|repeats work)/.test(warning);
+
+/** Returns the clause of an explanation that names the successful repetition of a run.
+ * @type {(why: Partial<Why>) => string | undefined} */
+export const repairOf = ({ outdated, reason = "" }) =>
+  /run \w+ has already repeated this run successfully$/.exec(outdated?.reason ?? reason)?.[0];
+
+/** Removes the command for one run from the description of a change.
+ * @type {(reason: string) => string} */
+export const withoutResume = (reason) => reason.replace(/; to use the change and keep .*/, "");
+
+/** Returns true if a schedule's run waits because it polls, and not for a slot.
+ * @type {(waiting: string) => boolean} */
+export const isPolling = (waiting) => waiting.includes(" is polling ");
 
 /** Returns true if a hint is a command, and not a sentence.
  * @type {(hint: string) => boolean} */

@@ -6,9 +6,9 @@ import { OVERVIEW, seek } from "./cluster.js";
 import { countedEffects, effectList, previewEffects, retryEffects, rollbackWarning } from "./effects.js";
 import { count, isRun, plural, title } from "./format.js";
 import { matchList, readMatches } from "./matches.js";
-import { isChangeWarning, isRollbackWarning } from "./messages.js";
+import { isChangeWarning, isRollbackWarning, repairOf, sentence } from "./messages.js";
 import { named, toJob, toTask } from "./parts.js";
-import { changeWarnings, chooseDefinition, outdatedOf, repeatRun } from "./repair.js";
+import { changeWarnings, chooseDefinition, repeatRun, whyOf } from "./repair.js";
 import { able, found, mark, renew, searchFurther, unmark } from "./rows.js";
 import { CAN } from "./states.js";
 import { delegated, draw, drawNow, feed, jobGrants, may, s } from "./store.js";
@@ -117,7 +117,10 @@ async function sureOfResume(id) {
 /** Returns true if a retry should proceed. If the definition has changed, the user can run the current one instead. */
 async function sureOfDefinition(id, task) {
   const hasDefinition = !task || task.schedule || task.spec?.origin || jobOf(id);
-  const outdated = hasDefinition && (await outdatedOf(id));
+  const why = hasDefinition ? await whyOf(id) : {};
+  const { outdated } = why;
+  const repair = repairOf(why);
+  if (repair) return agreed("Retry a repaired run?", named(sentence(outdated?.reason ?? repair)), "Retry anyway", true);
   const choice = outdated ? await chooseDefinition(outdated) : "old";
   if (choice === "current") await repeatRun(id, outdated.schedule);
   return choice === "old";
@@ -216,7 +219,7 @@ async function retryArchived({ withHistory, as_of_ms }) {
   const counted = await allPages(withHistory.send, { as_of_ms });
   if (counted.matched === 0) return became("retry", counted);
   const matches = matchList(await readMatches({ ...withHistory.filter, history: "true" }, counted), counted.matched);
-  if (!(await sure("retry", plural(counted.matched, "task"), [], matches))) return tell(null);
+  if (!(await sure("retry", plural(counted.matched, "task"), counted.warnings, matches))) return tell(null);
   tell(`Processing ${plural(counted.matched, "task")}…`);
   became("retry", await allPages(withHistory.send, { as_of_ms, expect: counted.matched }));
 }

@@ -1,7 +1,7 @@
 // An unsuccessful run whose schedule or job has changed: the notice, and running the current definition.
 import { get, part, post } from "./api.js";
 import { newId } from "./form.js";
-import { sentence } from "./messages.js";
+import { repairOf, sentence, withoutResume } from "./messages.js";
 import { copy, named, order, toTask } from "./parts.js";
 import { canStart } from "./store.js";
 import { html, nothing, render } from "./vendor/lit-html.js";
@@ -12,12 +12,12 @@ const LABEL = "Run current definition";
  * @type {Map<string, string>} */
 const pending = new Map();
 
-/** Returns the change that a retry would not use. If the request fails, the retry reports the reason.
- * @type {(id: string) => Promise<Outdated | undefined>} */
-export const outdatedOf = (id) =>
+/** Returns the explanation of a task before its retry. If the request fails, the retry reports the reason.
+ * @type {(id: string) => Promise<Partial<Why>>} */
+export const whyOf = (id) =>
   get(`tasks/${id}/why`).then(
-    (why) => /** @type {Why} */ (why).outdated,
-    () => undefined,
+    (why) => /** @type {Why} */ (why),
+    () => ({}),
   );
 
 /** Runs the current definition of a schedule for the time of one of its runs, and opens the new run.
@@ -34,6 +34,7 @@ export async function repeatRun(id, schedule) {
  * @type {(view: TaskView, outdated: Outdated | undefined, canRunAgain: boolean) => Html} */
 export function changeNotice({ id, spec }, outdated, canRunAgain) {
   if (!outdated || spec.rules?.step) return nothing;
+  if (repairOf({ outdated })) return html`<p class="why outdated">${named(sentence(outdated.reason))}</p>`;
   const job = spec.rules?.job;
   let action = copy(outdated.remedy);
   if (outdated.schedule) action = order("repeatRun", id, LABEL, spec.owner);
@@ -84,8 +85,11 @@ export async function changeWarnings(tasks) {
   /** @type {Set<string>} */
   const warnings = new Set();
   for (const id of new Set([...samples.values()].flat())) {
-    const outdated = await outdatedOf(id);
-    if (outdated) warnings.add(`${outdated.reason}; to use the current one, open each run`);
+    const why = await whyOf(id);
+    const repair = repairOf(why);
+    if (repair) warnings.add(repair.replace("this run", `run ${id}`));
+    if (why.outdated)
+      warnings.add(`${withoutResume(why.outdated.reason)}; to use the current one, open each run`);
   }
   return [...warnings];
 }

@@ -4,6 +4,7 @@ import { backfillSection } from "./backfill.js";
 import { reads } from "./cluster.js";
 import { command, quote } from "./command.js";
 import { count, isReboot, plural, span, when } from "./format.js";
+import { isPolling } from "./messages.js";
 import { advice, archiveLinks, bar, head, loading, named, nothing as empty, order, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
 import { BAD, isFinal, state, tone } from "./states.js";
 import { s } from "./store.js";
@@ -50,7 +51,7 @@ function row(schedule) {
   const at = after(schedule)?.at_ms ?? schedule.last?.at_ms;
   const job = schedule.spec.task.rules?.job;
   return html`<tr>
-    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}${schedule.backfill ? html` <span class="tag">backfill</span>` : nothing}${schedule.waiting ? html` <span class="tag">waits for a slot</span>` : nothing}</th>
+    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}${schedule.backfill ? html` <span class="tag">backfill</span>` : nothing}${schedule.waiting ? html` <span class="tag">${isPolling(schedule.waiting) ? "polling" : "waits for a slot"}</span>` : nothing}</th>
     <td>${stands(schedule)}</td>
     <td class="wide dim">${at ? when(at, now()) : nothing}</td>
     <td class="wide">${history(schedule.recent)}</td>

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::failures::{FailureGroup, FailureList, group_id};
+use proto::schedule::ScheduleName;
 
 use super::Database;
 use crate::record::Task;
@@ -27,6 +28,12 @@ pub(super) struct Failures {
     counts: BTreeMap<u64, Counts>,
     /// The groups of each kind, largest first.
     ranked: BTreeMap<String, BTreeSet<(Reverse<u64>, u64)>>,
+    /// The finished members that belong to a schedule, by schedule, tick and position.
+    ticks: BTreeSet<(ScheduleName, u64, u64)>,
+}
+
+fn tick_key(task: &Task) -> Option<(ScheduleName, u64, u64)> {
+    task.spec.origin.as_deref().map(|origin| (origin.schedule.clone(), origin.tick_ms, task.order))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +73,7 @@ impl Failures {
         if let Some(membership) = membership {
             self.tasks.insert(task.order, membership);
             self.members.insert((membership.group, task.order));
+            self.ticks.extend(tick_key(task).filter(|_| membership.is_final));
             self.count(&task.spec.kind, membership, 1);
         }
     }
@@ -73,6 +81,9 @@ impl Failures {
     pub(super) fn remove(&mut self, task: &Task) {
         if let Some(membership) = self.tasks.remove(&task.order) {
             self.members.remove(&(membership.group, task.order));
+            if let Some(key) = tick_key(task) {
+                self.ticks.remove(&key);
+            }
             self.count(&task.spec.kind, membership, -1);
         }
     }
@@ -131,6 +142,12 @@ impl Database {
         let members = self.failures.members.range((group, 0)..(group, until)).rev();
         members
             .filter_map(|(_, order)| Some((*order, *self.by_state.values().find_map(|ids| ids.get(order))?)))
+    }
+
+    /// Returns the unacknowledged failures of a schedule for one tick.
+    pub(super) fn failures_of_tick(&self, name: &ScheduleName, tick_ms: u64) -> impl Iterator<Item = &Task> {
+        let keys = self.failures.ticks.range((name.clone(), tick_ms, 0)..=(name.clone(), tick_ms, u64::MAX));
+        keys.filter_map(|(.., order)| self.get(*self.by_state.values().find_map(|ids| ids.get(order))?))
     }
 
     fn group_view(&self, group: u64) -> Option<FailureGroup> {
@@ -208,7 +225,7 @@ mod tests {
         for id in 1..=2_000 {
             db.take_out(TaskId::from_u128(id));
         }
-        let Failures { tasks, members, counts, ranked } = &*db.failures;
-        assert_eq!([tasks.len(), members.len(), counts.len(), ranked.len()], [0; 4]);
+        let Failures { tasks, members, counts, ranked, ticks } = &*db.failures;
+        assert_eq!([tasks.len(), members.len(), counts.len(), ranked.len(), ticks.len()], [0; 5]);
     }
 }

@@ -31,7 +31,7 @@ const DETAIL_BYTES_MAX: usize = 80;
 /// Number of a schedule's results among which the latest tick is searched. Retries can finish out of order.
 const RESULTS_SEARCHED_MAX: usize = 100;
 
-/// The entry of a run that a client has submitted as a repetition, if it has the parameters of its schedule.
+/// The entry of a run that a client has submitted as a repetition, if it has unchanged parameters.
 const SAME_PARAMS: &str = "same-params";
 
 /// A run of a job, with its position in the order of submission.
@@ -146,8 +146,12 @@ impl Database {
             .chain(self.last_runs(name).filter(move |it| Some(it.id) != id).filter_map(schedule_run))
     }
 
-    /// Returns the run that has repeated a schedule's unsuccessful run and has become a result.
+    /// Returns the run that has successfully repeated an unsuccessful one.
     pub fn successful_repetition(&self, task: &Task) -> Option<TaskId> {
+        if let Some(id) = task.repaired_by() {
+            return Some(id);
+        }
+        // A user may have acknowledged the run before its repair, or retried it since.
         let origin = task.spec.origin.as_deref().filter(|_| task.can_be_retried())?;
         let mut results = self.schedule_results(&origin.schedule).take(RESULTS_SEARCHED_MAX);
         // The runs of `@reboot` on different nodes can share a tick, but are not repetitions.
@@ -178,6 +182,7 @@ impl Database {
     }
 
     /// Returns false if a client has submitted the run with parameters that its schedule has not given it.
+    /// Without a schedule, they are compared with those of the run that it repeats.
     pub fn has_schedule_params(&self, run: &Task) -> bool {
         run.spec.rules().repeats.is_none() || self.has_entry(Owner::Task(run.id), SAME_PARAMS)
     }

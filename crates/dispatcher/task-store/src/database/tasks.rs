@@ -104,6 +104,8 @@ impl Database {
         }
         self.usage.reweigh(task, used);
         task.revision += 1;
+        let is_repair =
+            task.finished_ms != finished && task.state() == TaskState::Succeeded && task.can_repair();
         if (task.state(), task.finished_ms) != (state, finished) {
             task.hook_due = record::needs_hook(task, self.hook_for_all);
         }
@@ -194,6 +196,9 @@ impl Database {
                 self.charge(id);
             }
             self.charge_inputs(id);
+        }
+        if is_repair {
+            self.acknowledge_repaired(id);
         }
     }
 

@@ -144,8 +144,9 @@ async fn a_waiting_backfill_run_absorbs_no_other_run_and_repetitions_do_not_accu
     let run = backfill("slow").await;
     let again = ["job", "run", "slow", "--again", &run];
     succeeds(&cluster, &again).await;
-    let second = cluster.cli(&again).await;
-    assert!(second.stderr.contains("already repeating"), "{second:?}");
+    for command in [again, ["schedule", "trigger", "slow", "--again", &run]] {
+        cluster.cli(&command).await.refused(2, &["already repeating", "use taskd schedule backfill"]);
+    }
 
     let file = cluster.dir.path().join("renamed.toml");
     fs::write(&file, config.replace("schedule.slow", "schedule.renamed")).unwrap();

@@ -43,6 +43,8 @@ async fn a_retry_reports_the_change_and_the_offered_command_runs_the_current_def
         .refused(2, &["is not a run of"]);
     for (run, schedule) in runs.iter().zip(["plain", "piped", ""]) {
         let why = succeeds(&cluster, &["task", "why", run]).await.stdout;
+        let resume = format!("taskd job resume --current-definition {run}");
+        assert_eq!(why.contains(&resume), schedule != "plain", "{why}");
         assert_eq!(offered(&succeeds(&cluster, &["task", "show", run]).await.stdout), offered(&why));
         assert_eq!(offered(&succeeds(&cluster, &["task", "retry", run]).await.stderr), offered(&why));
         assert_ne!(cluster.cli(&["task", "wait", run]).await.code, 0);
@@ -51,11 +53,17 @@ async fn a_retry_reports_the_change_and_the_offered_command_runs_the_current_def
         succeeds(&cluster, &["task", "wait", &repetition]).await;
         let times = lines(&dir.join(format!("ran-{schedule}")));
         assert_eq!(times, [&*times[0]; 3], "{schedule}");
+        let why = succeeds(&cluster, &["task", "why", run]).await.stdout;
+        assert!(why.contains(&format!("run {repetition} has already repeated")), "{why}");
+        assert!(!why.contains("taskd "), "{why}");
         if !schedule.is_empty() {
             let shown = succeeds(&cluster, &["schedule", "show", schedule]).await.stdout;
             assert!(shown.contains(&format!("task {repetition} (succeeded)")), "{shown}");
         }
     }
+    assert_eq!(succeeds(&cluster, &["failure", "list", "-o", "json"]).await.json()["total"], 0);
+    let bulk = succeeds(&cluster, &["task", "retry", "--state", "failed", "--dry-run"]).await.stdout;
+    assert!(bulk.contains("a retry repeats work that is done"), "{bulk}");
     let audit = succeeds(&cluster, &["audit"]).await.stdout;
     assert!(audit.contains(&format!("repeat run {}", &runs[0][..8])), "{audit}");
 }
@@ -105,4 +113,25 @@ async fn an_archived_run_on_all_nodes_has_logs_and_is_repeated_for_its_date() {
     let repetition = succeeds(&cluster, &arguments).await.stdout.trim().to_owned();
     succeeds(&cluster, &["task", "wait", &repetition]).await;
     assert!(succeeds(&cluster, &["schedule", "logs", "s"]).await.stderr.contains(&regular[..8]));
+}
+
+#[tokio::test]
+async fn the_retry_of_a_repaired_run_warns_although_the_definition_is_unchanged() {
+    let cluster = Cluster::start(1).await;
+    let dir = cluster.dir.path();
+    apply(
+        &cluster,
+        &format!("schedule.s = {{ cron = '@yearly', cwd = {dir:?}, command = ['rm', 'input'] }}"),
+    )
+    .await;
+    let run = succeeds(&cluster, &["schedule", "trigger", "s"]).await.stdout.trim().to_owned();
+    cluster.reaches(&run, &["failed"]).await;
+    std::fs::write(dir.join("input"), "").unwrap();
+    let repetition = succeeds(&cluster, &["schedule", "trigger", "s", "--again", &run]).await.stdout;
+    cluster.reaches(repetition.trim(), &["succeeded"]).await;
+    let warning = succeeds(&cluster, &["task", "retry", &run]).await.stderr;
+    assert!(
+        warning.contains(&format!("warning: run {} has already repeated", repetition.trim())),
+        "{warning}"
+    );
 }

@@ -265,3 +265,37 @@ fn a_repaired_run_names_its_repetition_and_a_failed_retry_does_not_undo_the_repa
     exit(&mut leader, 1);
     assert_eq!(health(&leader), [true; 2]);
 }
+
+#[test]
+fn a_successful_repetition_acknowledges_the_failures_that_it_repairs() {
+    type Repeat = fn(&mut Leader, TaskId);
+    let cases: [(&str, Repeat, bool); 5] = [
+        ("job run", |leader, run| _ = run_again(leader, run, "a"), true),
+        ("trigger", |leader, run| _ = trigger_again(leader, run, 7).unwrap(), true),
+        ("backfill", backfill, true),
+        ("other parameter", |leader, run| _ = run_again(leader, run, "b"), false),
+        (
+            "second repetition",
+            |leader, run| {
+                trigger_again(leader, run, 7).unwrap();
+                exit(leader, 1);
+                trigger_again(leader, run, 8).unwrap();
+            },
+            true,
+        ),
+    ];
+    for (case, repeat, repairs) in cases {
+        let mut leader = start(config(call(), Overlap::Forbid));
+        let [older, latest] = [(); 2].map(|()| fail_next_run(&mut leader));
+        leader.fail_over();
+        leader.pass(1_000);
+        repeat(&mut leader, older);
+        leader.pass(500);
+        let repetition = exit(&mut leader, 0);
+        leader.fail_over();
+        let failed: u64 = leader.core().db().failures(None).groups.iter().map(|it| it.failed).sum();
+        assert_eq!(failed, if repairs { 1 } else { 2 }, "{case}");
+        let repaired_by = [older, latest].map(|run| leader.task(run).repaired_by());
+        assert_eq!(repaired_by, [repairs.then_some(repetition), None], "{case}");
+    }
+}
