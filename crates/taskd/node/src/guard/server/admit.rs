@@ -365,7 +365,10 @@ where
             return Err(ApiError::new(ApiErrorKind::Invalid, format!("task {run} is not a run of this job")));
         }
         if archived && self.had_delivery(context, &repeated).await? {
-            let message = format!("the delivery of run {run} is no longer stored; repeat it at its sender");
+            let message = format!(
+                "the delivery of run {run} is no longer stored; send a new one, or repeat it at its sender \
+                 after tasks.idempotency_retention has passed"
+            );
             return Err(ApiError::new(ApiErrorKind::Conflict, message));
         }
         // The caller would have replaced the hidden parameters with their defaults.
