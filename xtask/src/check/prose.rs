@@ -37,6 +37,7 @@ const PARSERS: &[(&str, &str)] = &[
     ("coord/src/limit.rs", "errors of zookeeper-client"),
     ("coord/src/relay/readiness.rs", "responses of ZooKeeper"),
     ("coord/src/standalone.rs", "responses of ZooKeeper"),
+    ("runner/src/env_file.rs", "shell syntax in a file of variables"),
     ("proto/certificates/src/pem.rs", "the markers of PEM files"),
     ("runner/src/cgroup.rs", "the kernel's cgroup files"),
     ("support/cron/src/lib.rs", "errors of croner"),

@@ -129,11 +129,9 @@ function repetition({ id, tick_ms, date }) {
  * equals TASKD_DATE whether or not that date is kept.
  * @type {(job: JobView, draft: typeof s.draft) => Record<string, string>} */
 function initialValues({ params }, draft) {
-  const values = { ...draft?.params };
-  for (const { name, from_date } of params) {
-    if (from_date && values[name] === draft?.repeats?.date) delete values[name];
-  }
-  return values;
+  const dateParams = new Set(params.filter((param) => param.from_date).map((param) => param.name));
+  const values = Object.entries(draft?.params ?? {});
+  return Object.fromEntries(values.filter(([name, value]) => !dateParams.has(name) || value !== draft?.repeats?.date));
 }
 
 /** Replaces the form for a caller who cannot start the job. The server hides defaults and choices from such a caller.

@@ -497,7 +497,7 @@ fn evict(mac: &str, meanwhile: &str) -> String {
 
 /// The hint for a takeover that is blocked by the network itself.
 const CLOUD: &str =
-    "if a cloud network answers ARP itself, set vip.probe_count = 0 on every node and restart it";
+    "if a cloud network responds to ARP itself, set vip.probe_count = 0 on every node and restart it";
 
 /// Formats a reason that these nodes have reported.
 fn on(nodes: &[&NodeId], why: &str) -> String {

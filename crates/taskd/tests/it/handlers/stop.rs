@@ -66,11 +66,14 @@ async fn a_stop_repeats_only_the_attempts_that_return_after_their_cancellation()
     }
 }
 
+/// The payload and the checkpoint of an attempt.
+type Start = (bool, Option<u32>);
+
 /// Records the payload and the checkpoint of each attempt. With the payload `true`, the first attempt returns
 /// after its cancellation.
 #[derive(Clone, Default)]
 struct Quiet {
-    attempts: Arc<Mutex<Vec<(bool, Option<u32>)>>>,
+    attempts: Arc<Mutex<Vec<Start>>>,
     proceed: taskd::worker::CancellationToken,
 }
 
