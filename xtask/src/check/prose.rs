@@ -16,6 +16,7 @@ use crate::workspace::Workspace;
 /// The files below `crates/` that may match prose, each with the reason why no typed value exists.
 const PARSERS: &[(&str, &str)] = &[
     // Texts of taskd that are stored, or that nodes of earlier releases send.
+    ("dispatcher/task-store/src/database/repairs.rs", "the stored reason of its own acknowledgment"),
     ("dispatcher/task-store/src/record/end_cause.rs", "stored outcomes of attempts"),
     ("proto/src/arguments.rs", "the stored placeholder of a discarded payload"),
     ("proto/src/hint.rs", "the hints of the leader"),

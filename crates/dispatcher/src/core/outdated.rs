@@ -64,7 +64,6 @@ impl Core {
 
         let mut outdated = Outdated::default();
         outdated.reason = format!("{subject} has changed, but a retry keeps the old definition");
-        outdated.reason.push_str(&self.repair_clause(run));
         let repeater = creator.filter(|it| schedules::can_repeat(&self.engine, it));
         outdated.schedule = repeater.map(|it| it.name().clone());
         let still_runs_job = schedule.is_some_and(|it| it.spec.task.rules().job == rules.job);
@@ -104,12 +103,10 @@ impl Core {
         }
     }
 
-    /// Returns a trailing clause that names the successful repetition of a run, or an empty string.
-    pub(super) fn repair_clause(&self, run: &Task) -> String {
-        let repetition = self.db().successful_repetition(run);
-        repetition
-            .map(|id| format!("; run {id} has already repeated this run successfully"))
-            .unwrap_or_default()
+    /// Returns the successful repetition of an unsuccessful task, or of its run.
+    pub(super) fn repaired_by(&self, task: &Task) -> Option<TaskId> {
+        let run = self.db().run_of(task).unwrap_or(task);
+        self.db().successful_repetition(run).filter(|_| task.can_be_retried())
     }
 
     /// Returns a warning for each schedule and job whose sampled runs would be retried with an old

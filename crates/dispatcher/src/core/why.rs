@@ -63,9 +63,10 @@ impl Core {
             let tasks = if dependents == 1 { "task was" } else { "tasks were" };
             reason.push_str(&format!("; {dependents} dependent {tasks} cancelled as a result"));
         }
+        let repaired_by = self.repaired_by(task);
+        let needs_retry = repaired_by.is_none() || dependents > 0;
         // A task that is being cancelled would cancel its dependents again.
-        let repair = self.repair_clause(task);
-        if hint.is_none() && task.state() != TaskState::Cancelling && (repair.is_empty() || dependents > 0) {
+        if hint.is_none() && task.state() != TaskState::Cancelling && needs_retry {
             hint = self.retry_hint(task, dependents > 0);
         }
         if hint.is_none() && task.state() == TaskState::Running && task.run.is_none() {
@@ -74,10 +75,11 @@ impl Core {
         let advice = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         let mut outdated = self.outdated(task);
-        match &mut outdated {
-            None => reason.push_str(&repair),
-            Some(outdated) if repair.is_empty() => self.offer_resume(task, outdated),
-            Some(_) => {}
+        if let Some(id) = repaired_by {
+            let text = outdated.as_mut().map_or(&mut reason, |outdated| &mut outdated.reason);
+            text.push_str(&format!("; run {id} has already repeated this run successfully"));
+        } else if let Some(outdated) = &mut outdated {
+            self.offer_resume(task, outdated);
         }
         Why {
             id: task.id(),
@@ -87,6 +89,7 @@ impl Core {
             cause,
             cancelled_dependents,
             outdated,
+            repaired_by,
         }
     }
 

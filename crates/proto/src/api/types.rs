@@ -139,6 +139,9 @@ pub struct Why {
     /// Set if a retry of the task, or of its run, would use a definition that has since changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outdated: Option<Outdated>,
+    /// The run that has successfully repeated this unsuccessful task, or its run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repaired_by: Option<TaskId>,
 }
 
 /// A change to the schedule or the job of an unsuccessful run. A retry does not use that change.

@@ -20,10 +20,10 @@ const PAUSE: Duration = Duration::from_secs(15);
 pub(super) async fn announce_retry(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
     let hint = match client.why(id).await {
         Ok(why) => {
-            if let Some(outdated) = &why.outdated {
-                output::eprint_line(&crate::outdated::warning(outdated));
-            } else if let Some(repair) = crate::outdated::repair(&why.reason) {
-                output::eprint_line(&format!("warning: {}", output::clean(repair)));
+            if let Some(warning) = crate::outdated::warning(&why) {
+                output::eprint_line(&warning);
+            } else if let Some(id) = why.repaired_by {
+                output::eprint_line(&format!("warning: run {id} has already repeated this run successfully"));
             }
             why.remedy.filter(|hint| names_kept_steps(hint))
         }

@@ -57,11 +57,6 @@ export const isRollbackWarning = (warning) => /\ba rollback\b/.test(warning);
  * @type {(warning: string) => boolean} */
 export const isChangeWarning = (warning) => /a retry (keeps the old definition|repeats work)/.test(warning);
 
-/** Returns the clause of an explanation that names the successful repetition of a run.
- * @type {(why: Partial<Why>) => string | undefined} */
-export const repairOf = ({ outdated, reason = "" }) =>
-  /run \w+ has already repeated this run successfully$/.exec(outdated?.reason ?? reason)?.[0];
-
 /** Removes the command for one run from the description of a change.
  * @type {(reason: string) => string} */
 export const withoutResume = (reason) => reason.replace(/; to use the change and keep .*/, "");

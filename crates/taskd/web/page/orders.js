@@ -6,7 +6,7 @@ import { OVERVIEW, seek } from "./cluster.js";
 import { countedEffects, effectList, previewEffects, retryEffects, rollbackWarning } from "./effects.js";
 import { count, isRun, plural, title } from "./format.js";
 import { matchList, readMatches } from "./matches.js";
-import { isChangeWarning, isRollbackWarning, repairOf, sentence } from "./messages.js";
+import { isChangeWarning, isRollbackWarning, sentence } from "./messages.js";
 import { named, toJob, toTask } from "./parts.js";
 import { changeWarnings, chooseDefinition, repeatRun, whyOf } from "./repair.js";
 import { able, found, mark, renew, searchFurther, unmark } from "./rows.js";
@@ -117,10 +117,11 @@ async function sureOfResume(id) {
 /** Returns true if a retry should proceed. If the definition has changed, the user can run the current one instead. */
 async function sureOfDefinition(id, task) {
   const hasDefinition = !task || task.schedule || task.spec?.origin || jobOf(id);
-  const why = hasDefinition ? await whyOf(id) : {};
-  const { outdated } = why;
-  const repair = repairOf(why);
-  if (repair) return agreed("Retry a repaired run?", named(sentence(outdated?.reason ?? repair)), "Retry anyway", true);
+  const { outdated, repaired_by } = hasDefinition ? await whyOf(id) : {};
+  if (repaired_by) {
+    const warning = outdated?.reason ?? `run ${repaired_by} has already repeated this run successfully`;
+    return agreed("Retry a repaired run?", named(sentence(warning)), "Retry anyway", true);
+  }
   const choice = outdated ? await chooseDefinition(outdated) : "old";
   if (choice === "current") await repeatRun(id, outdated.schedule);
   return choice === "old";

@@ -1,7 +1,7 @@
 // An unsuccessful run whose schedule or job has changed: the notice, and running the current definition.
 import { get, part, post } from "./api.js";
 import { newId } from "./form.js";
-import { repairOf, sentence, withoutResume } from "./messages.js";
+import { sentence, withoutResume } from "./messages.js";
 import { copy, named, order, toTask } from "./parts.js";
 import { canStart } from "./store.js";
 import { html, nothing, render } from "./vendor/lit-html.js";
@@ -31,10 +31,10 @@ export async function repeatRun(id, schedule) {
 }
 
 /** Shows that the definition has changed, with the action that uses the current one.
- * @type {(view: TaskView, outdated: Outdated | undefined, canRunAgain: boolean) => Html} */
-export function changeNotice({ id, spec }, outdated, canRunAgain) {
+ * @type {(view: TaskView, why: Why, canRunAgain: boolean) => Html} */
+export function changeNotice({ id, spec }, { outdated, repaired_by }, canRunAgain) {
   if (!outdated || spec.rules?.step) return nothing;
-  if (repairOf({ outdated })) return html`<p class="why outdated">${named(sentence(outdated.reason))}</p>`;
+  if (repaired_by) return html`<p class="why outdated">${named(sentence(outdated.reason))}</p>`;
   const job = spec.rules?.job;
   let action = copy(outdated.remedy);
   if (outdated.schedule) action = order("repeatRun", id, LABEL, spec.owner);
@@ -86,8 +86,7 @@ export async function changeWarnings(tasks) {
   const warnings = new Set();
   for (const id of new Set([...samples.values()].flat())) {
     const why = await whyOf(id);
-    const repair = repairOf(why);
-    if (repair) warnings.add(repair.replace("this run", `run ${id}`));
+    if (why.repaired_by) warnings.add(`run ${why.repaired_by} has already repeated run ${id} successfully`);
     if (why.outdated)
       warnings.add(`${withoutResume(why.outdated.reason)}; to use the current one, open each run`);
   }

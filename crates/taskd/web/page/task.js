@@ -5,7 +5,7 @@ import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
 import { clock, duration, isReboot, isRun, moment, plural, shorten, span, title, when, withOutput } from "./format.js";
 import { approvalFacts, openSignals, workflowFacts } from "./gates.js";
-import { isRunAction, isRunNow, repairOf, splitSuspensionHint } from "./messages.js";
+import { isRunAction, isRunNow, splitSuspensionHint } from "./messages.js";
 import { show } from "./output.js";
 import { advice, archivedTag, copy, copyButton, factList, isDelayed, loading, named, nothing as empty, order, progress, retry, runNow, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
 import { changeNotice } from "./repair.js";
@@ -45,7 +45,7 @@ export function task() {
       <span class="acts">${actions(view)}</span>
     </header>
     ${isSuspended() ? suspension(why) : why.reason ? html`<p class="why">${advice(withOutput(why.reason, hasFailed && view.output_line), redundant ? null : why.remedy)}</p>` : nothing}
-    ${changeNotice(view, why.outdated, !hasHiddenParams())}
+    ${changeNotice(view, why, !hasHiddenParams())}
     ${acknowledgment(view)}
     ${run ? html`${runNote(why.reason)} ${openSignals()}` : nothing}
     ${view.archived ? html`<p class="acknowledged dim">This ${run ? "run" : "task"} exists only in the archive and can no longer be changed.</p>` : nothing}
@@ -66,7 +66,7 @@ function actions(view) {
   return html`
     ${step ? html`<a class="button" href=${toStep(step)}>View run</a>` : nothing}
     ${(isDelayed(view) && !(step && delegated())) || hasRetryingSteps() || isSuspended() ? runNow(view) : nothing}
-    ${live && CAN.retry.includes(view.state) && !step && !repairOf(s.task.why) ? retry(view) : nothing}
+    ${live && CAN.retry.includes(view.state) && !step && !s.task.why.repaired_by ? retry(view) : nothing}
     ${live && CAN.cancel.includes(view.state) && !(step && delegated()) ? order("cancel", id, "Cancel", spec.owner, job) : nothing}
     ${operatorActions(view)}
     ${live && BAD.includes(view.state) && !view.acknowledged && !step ? order("acknowledge", id, "Acknowledge", spec.owner, job) : nothing}

@@ -92,6 +92,7 @@ interface Why {
   reason: string;
   remedy?: string | null;
   outdated?: Outdated;
+  repaired_by?: string;
 }
 
 /** A change to the schedule or the job of a run, which a retry does not use. */

@@ -43,7 +43,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   wait                 [TASK…]
   why                  {\"id\", \"state\", \"reason\", \"remedy\",
                         \"outdated\": {\"reason\", \"remedy\"} if the run's
-                          schedule or job has changed}
+                          schedule or job has changed,
+                        \"repaired_by\": ID of a successful repetition}
   TASK     {\"id\", \"revision\", \"state\", \"spec\": SPEC, \"submitted_ms\",
             \"finished_ms\", \"not_before_ms\", \"attempt_count\",
             \"attempts\": [ATTEMPT…], \"waits_for\": [{\"task\", \"on\"}…],

@@ -222,6 +222,7 @@ impl Fake {
             cause: None,
             cancelled_dependents: None,
             outdated: None,
+            repaired_by: None,
         })
     }
 

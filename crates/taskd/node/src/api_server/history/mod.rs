@@ -109,6 +109,7 @@ impl History {
             cause: None,
             cancelled_dependents: None,
             outdated: None,
+            repaired_by: None,
         })
     }
 
