@@ -7,7 +7,8 @@ use super::list::{ALONE, BACKGROUND, Suite, suite};
 #[rustfmt::skip]
 pub(super) const GATE: &[Suite] = &[
     suite("gate-builds", 8, BACKGROUND, Own, "check public-api product peers example",
-        "The public API, and the builds with other features than the tests"),
+        "The public API, the builds with other features than the tests, and clippy and the unit tests of \
+         `examples/axum-service`"),
     suite("gate-ordinary", 3, 100, Own, "faults --dev --parts ordinary --sample",
         "Six routine operations"),
     suite("gate-years", 2, 100, Own, "faults --dev --parts years --sample",

@@ -255,7 +255,9 @@ fn a_repaired_run_names_its_repetition_and_a_failed_retry_does_not_undo_the_repa
     let repetition = trigger_again(&mut leader, run, 7).unwrap();
     leader.pass(500);
     exit(&mut leader, 0);
-    let reason = leader.cluster.core.outdated(leader.task(run)).unwrap().reason;
+    let why = leader.cluster.core.why(leader.cluster.now(), leader.task(run), false);
+    assert_eq!(why.repaired_by, Some(repetition));
+    let reason = why.outdated.unwrap().reason;
     assert!(
         reason.ends_with(&format!("run {repetition} has already repeated this run successfully")),
         "{reason}"
