@@ -33,7 +33,7 @@ WINDOWS = (
 
 # Each applies to the relay's process and has the expected report.
 FAULTS = {
-    "driver": ("sys.modules.update(psycopg=None, psycopg2=None)", "install taskd-worker[postgresql]"),
+    "driver": ("sys.modules.update(psycopg=None, psycopg2=None)", "pip install 'psycopg[binary]'"),
     "url": ("os.environ['SUITE_DATABASE'] += '?colour=red'", "'colour' is unknown to libpq"),
     "round": ("Relay._round = lambda *_: 1 / 0", "the outbox relay has failed: ZeroDivisionError"),
     "import": ("raise ValueError('db://me:secret@host')", "keeps failing: it failed: ValueError: db://host"),

@@ -106,4 +106,4 @@ def _installed_driver() -> tuple[Any, Callable[[str], dict[str, Any]]]:
         with suppress(ImportError):
             driver = importlib.import_module("psycopg2")
             return driver, driver.extensions.parse_dsn
-        raise ImportError(f"{error}: install taskd-worker[postgresql]") from None
+        raise ImportError(f"{error}: run `pip install 'psycopg[binary]'`") from None

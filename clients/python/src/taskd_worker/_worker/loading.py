@@ -187,7 +187,7 @@ def _django_app(config: dict[str, Any], runs_tasks: bool) -> App:
 
 def _celery_app(config: dict[str, Any], runs_tasks: bool) -> App:
     if importlib.util.find_spec("celery") is None:
-        raise LoadError("--celery requires Celery: run `pip install 'taskd-worker[celery]'`")
+        raise LoadError("--celery requires Celery: run `pip install 'celery>=5.4'`")
     celery, target = _import("celery"), config["celery"]
     try:
         from ..celery import _startup
