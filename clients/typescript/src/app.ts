@@ -22,6 +22,7 @@ import type { Json } from "./json.js";
 import type { Outbox } from "./outbox/outbox.js";
 import type { Outcome } from "./protocol.js";
 import { RUNTIME, type Runtime } from "./runtime.js";
+import { Hooks, Site } from "./site.js";
 import { hasTracer } from "./span.js";
 import { documentOf, Group, Step } from "./steps.js";
 import { createTask, type Task } from "./task.js";
@@ -79,10 +80,12 @@ export class App {
   readonly #client: Client;
   readonly #definitions = new Map<string, Definition>();
   readonly #schedules = new Map<string, () => object>();
-  readonly #startupHooks: (() => unknown)[] = [];
-  readonly #shutdownHooks: (() => unknown)[] = [];
-  readonly #submitHooks: SubmitHook[] = [];
-  readonly #aroundHooks: AroundHook[] = [];
+  /** The site of each task, of each schedule and of the outbox. */
+  readonly #sites = new Map<string, Site>();
+  readonly #startupHooks = new Hooks<() => unknown>();
+  readonly #shutdownHooks = new Hooks<() => unknown>();
+  readonly #submitHooks = new Hooks<SubmitHook>();
+  readonly #aroundHooks = new Hooks<AroundHook>();
   #cluster: Cluster | undefined;
   #testing: TestBackend | undefined;
   #outbox: Outbox | undefined;
@@ -107,7 +110,8 @@ export class App {
     handler: (...args: A) => R | Promise<R>,
   ): Task<A, R>;
   task(name: string, second: DefinitionOptions | Handler, third?: Handler): Task {
-    return this.#define(name, ...overloaded<DefinitionOptions>("task", name, second, third));
+    const [options, handler] = overloaded<DefinitionOptions>("task", name, second, third);
+    return this.#define(new Site(App.prototype.task), name, options, handler);
   }
 
   /**
@@ -134,7 +138,7 @@ export class App {
       throw new TypeError(`workflow ${name}: version must be a positive integer`);
     if ("retryOn" in options)
       throw new TypeError(`the workflow ${name} cannot have the option retryOn: set it on a step`);
-    return this.#define(name, options, handler, version);
+    return this.#define(new Site(App.prototype.workflow), name, options, handler, version);
   }
 
   /** Returns a reference to a job of the cluster configuration, without contacting the cluster. */
@@ -164,7 +168,6 @@ export class App {
         `invalid schedule name ${JSON.stringify(fullName)}: expected at most 63 letters, digits or '-'`,
       );
     }
-    if (this.#schedules.has(fullName)) throw new Error(`the schedule ${fullName} is already declared`);
     rejectUnknown(options, ["tz", "overlap", "misfire"]);
     const [call, ...others] = step instanceof Step ? step.parts : [];
     if (!call || call instanceof Group || others.length > 0) {
@@ -178,6 +181,8 @@ export class App {
         `schedule ${fullName}: the arguments exceed the limit of ${SCHEDULE_PAYLOAD_BYTES_MAX} bytes`,
       );
     }
+    const site = new Site(App.prototype.schedule);
+    this.#claim(`schedule ${fullName}`, site, `the schedule ${fullName} is already declared`);
     const { tz: zone, overlap, misfire } = options;
     // The task can still receive a failure callback.
     this.#schedules.set(fullName, () => ({ cron, task: documentOf(call), zone, overlap, misfire }));
@@ -185,22 +190,22 @@ export class App {
 
   /** Registers a function that each handler process calls and awaits before it accepts tasks. */
   onStartup(hook: () => unknown): void {
-    this.#startupHooks.push(hook);
+    this.#startupHooks.add(hook, new Site(App.prototype.onStartup));
   }
 
   /** Registers a function that each handler process calls and awaits before a graceful exit. Hooks run in reverse order. */
   onShutdown(hook: () => unknown): void {
-    this.#shutdownHooks.unshift(hook);
+    this.#shutdownHooks.add(hook, new Site(App.prototype.onShutdown));
   }
 
   /** Registers a synchronous function that can set the headers of each submitted task. */
   onSubmit(hook: SubmitHook): void {
-    this.#submitHooks.push(hook);
+    this.#submitHooks.add(hook, new Site(App.prototype.onSubmit));
   }
 
   /** Registers a function that wraps every attempt. It must call `run`, which settles like the handler. Hooks nest in order. */
   aroundTask(hook: (context: Context, run: () => Promise<unknown>) => unknown): void {
-    this.#aroundHooks.push(hook);
+    this.#aroundHooks.add(hook, new Site(App.prototype.aroundTask));
   }
 
   /** Enters test mode, in which tasks run in this process without a node, until `close` is called. */
@@ -213,8 +218,8 @@ export class App {
   }
 
   /** @internal */
-  attach(outbox: Outbox): void {
-    if (this.#outbox) throw new Error(`the app ${this.name} already has an outbox`);
+  attach(outbox: Outbox, site: Site): void {
+    this.#claim("outbox", site, `the app ${this.name} already has an outbox`);
     this.#outbox = outbox;
     this.#cluster = undefined;
   }
@@ -230,7 +235,7 @@ export class App {
 
   /** @internal */
   [RUNTIME](): Runtime {
-    const environment = { client: this.#client, hooks: this.#aroundHooks, defaults: this.#defaults };
+    const environment = { client: this.#client, hooks: this.#aroundHooks.list, defaults: this.#defaults };
     const captureLogs = this.#options.captureLogs ?? this.#defaults.captureLogs;
     return {
       outbox: this.#outbox,
@@ -257,11 +262,11 @@ export class App {
         this.#cluster = undefined;
       },
       startUp: async () => {
-        for (const hook of this.#startupHooks) await hook();
+        for (const hook of this.#startupHooks.list) await hook();
       },
       shutDown: async () => {
         const errors: unknown[] = [];
-        for (const hook of this.#shutdownHooks) {
+        for (const hook of this.#shutdownHooks.list.toReversed()) {
           try {
             await hook();
           } catch (error) {
@@ -288,7 +293,7 @@ export class App {
     };
   }
 
-  #define(name: string, options: DefinitionOptions, handler: Handler, version?: number): Task {
+  #define(site: Site, name: string, options: DefinitionOptions, handler: Handler, version?: number): Task {
     const { queue = "default", retryOn, ...defaults } = options;
     const definition = {
       kind: `${this.name}.${name}`,
@@ -298,22 +303,27 @@ export class App {
       onLost: defaults.onLost,
       version,
     };
-    const task = createTask(this.#client, definition, defaults, (callback) => this.#register(callback));
-    this.#register(definition);
+    const task = createTask(this.#client, definition, defaults, (...args) => this.#register(...args));
+    this.#register(definition, site);
     return task;
   }
 
-  #register(definition: Definition): void {
+  #register(definition: Definition, site: Site): void {
     checkDefinition(definition);
-    if (this.#definitions.has(definition.kind))
-      throw new Error(`the task ${definition.kind} is already defined`);
+    this.#claim(`task ${definition.kind}`, site, `the task ${definition.kind} is already defined`);
     this.#definitions.set(definition.kind, definition);
   }
 
+  /** Throws an error with the message `conflict` if `name` is taken, unless its module has been reloaded. */
+  #claim(name: string, site: Site, conflict: string): void {
+    site.checkReplaces(this.#sites.get(name), conflict);
+    this.#sites.set(name, site);
+  }
+
   #headers(kind: string): Record<string, Json> | undefined {
-    if (this.#submitHooks.length === 0) return undefined;
+    if (this.#submitHooks.list.length === 0) return undefined;
     const headers: Record<string, Json> = {};
-    for (const hook of this.#submitHooks) {
+    for (const hook of this.#submitHooks.list) {
       if (types.isPromise(hook(kind, headers))) throw new TypeError("an onSubmit hook must not be async");
     }
     const entries = Object.entries(headers).filter(([, value]) => value !== undefined);

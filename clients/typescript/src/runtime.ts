@@ -10,6 +10,9 @@ import type { Implementation } from "./task.js";
 /** A registered symbol, because the application and the command can load separate copies of this package. */
 export const RUNTIME = Symbol.for("taskd-worker.runtime");
 
+/** A property of `globalThis` in the processes that `taskd-worker` loads an app into. */
+export const IS_WORKER = Symbol.for("taskd-worker.is-worker");
+
 /** Everything that the supervisor needs to know about an app. */
 export interface Description {
   name?: string;

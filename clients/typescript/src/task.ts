@@ -3,6 +3,7 @@ import { currentAttempt } from "./context.js";
 import { ATTEMPT_OPTIONS, type Definition, type Failure, type Handler } from "./definition.js";
 import type { Handle } from "./handle.js";
 import { compileOptions, type TaskOptions } from "./options.js";
+import { Site } from "./site.js";
 import { Group, serializeArguments, Step } from "./steps.js";
 
 type Tail<A extends unknown[]> = A extends [unknown?, ...infer Rest] ? Rest : never;
@@ -53,7 +54,7 @@ export function createTask<A extends unknown[], R>(
   client: Client,
   definition: Definition,
   options: TaskOptions<A>,
-  register: (definition: Definition) => void,
+  register: (definition: Definition, site: Site) => void,
 ): Task<A, R> {
   const { kind, handler, queue, version } = definition;
   const rejected = version && ATTEMPT_OPTIONS.find((name) => options[name] !== undefined);
@@ -82,6 +83,13 @@ export function createTask<A extends unknown[], R>(
     return handler(...args) as R | Promise<R>;
   }
 
+  function onFailure(callback: (failure: Failure<A>) => unknown): void {
+    const failureKind = `${kind}.on_failure`;
+    const handler = callback as Handler;
+    register({ kind: failureKind, handler, queue, isCallback: true }, new Site(onFailure));
+    definition.failureKind = failureKind;
+  }
+
   implementations.set(call, { definition, client });
   return Object.assign(call, {
     kind,
@@ -92,11 +100,7 @@ export function createTask<A extends unknown[], R>(
       createTask<A, R>(client, definition, { ...options, ...changes }, register),
     step: (...args: A) => step(args),
     pipe: (...args: Tail<A>) => step(args, true),
-    onFailure(callback: (failure: Failure<A>) => unknown) {
-      const failureKind = `${kind}.on_failure`;
-      register({ kind: failureKind, handler: callback as Handler, queue, isCallback: true });
-      definition.failureKind = failureKind;
-    },
+    onFailure,
   });
 }
 

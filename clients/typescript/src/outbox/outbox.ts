@@ -6,6 +6,7 @@ import type { Codec } from "../codec.js";
 import { Handle } from "../handle.js";
 import { randomId } from "../id.js";
 import type { TaskDocument } from "../protocol.js";
+import { Site } from "../site.js";
 import { documentOf, singleTask, type Step } from "../steps.js";
 import { currentTraceparent } from "../trace.js";
 import { checkAdmission } from "./admission.js";
@@ -47,7 +48,7 @@ export class Outbox {
     this.table = new Table(new Database(pool, `app:${app.name}`), new Statements(schema));
     this.#app = app;
     this.#window = window;
-    app.attach(this);
+    app.attach(this, new Site(new.target));
   }
 
   /** Inserts a task or a workflow in the transaction of `connection`, without contacting the cluster. */

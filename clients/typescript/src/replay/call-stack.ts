@@ -7,6 +7,8 @@ export interface Frame {
   readonly place: string;
 }
 
+export type Callee = ((...args: never[]) => unknown) | (new (...args: never[]) => unknown);
+
 let isResolveVisible = false;
 
 /** Prevents the optimizer from inlining `Promise.resolve`, whose promise would then appear to be that of an async function. */
@@ -45,7 +47,7 @@ export class CallStack {
 }
 
 function sitesOf(callee: (...args: never[]) => unknown): Sites {
-  const sites = capture(callee);
+  const sites = captureCallSites(callee);
   // Node.js calls several promise hooks through a function of its own.
   if (sites[0]?.getFileName() === "node:internal/promise_hooks") sites.shift();
   // Whether other built-in functions have a frame can depend on the optimizer.
@@ -53,7 +55,8 @@ function sitesOf(callee: (...args: never[]) => unknown): Sites {
   return { isInBuiltIn: callers[0] !== sites[0], callers: callers.reverse() };
 }
 
-function capture(callee: (...args: never[]) => unknown): NodeJS.CallSite[] {
+/** Returns the calls that have led to `callee`, which must be running. The innermost is the first. */
+export function captureCallSites(callee: Callee): NodeJS.CallSite[] {
   const { prepareStackTrace, stackTraceLimit } = Error;
   const trace: { stack?: unknown } = {};
   try {

@@ -3,7 +3,7 @@ import { createRequire } from "node:module";
 import { extname, isAbsolute, resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 
-import { RUNTIME, type Runtime } from "../runtime.js";
+import { IS_WORKER, RUNTIME, type Runtime } from "../runtime.js";
 import { isCommonJs, METADATA_HINT, needsDecoratorMetadata, usesTsx } from "./project.js";
 
 /** A mistake in the command line or the app, for which a stack trace would not help. */
@@ -23,6 +23,7 @@ export async function loadApp(target: string): Promise<Runtime> {
   const { file, name } = parseTarget(target);
   const path = resolve(file);
   if (!existsSync(path)) throw new LoadError(`${path} does not exist`);
+  Reflect.set(globalThis, IS_WORKER, true);
   const namespace = await loadModule(path);
 
   // The exports of a CommonJS module are the properties of its default export.

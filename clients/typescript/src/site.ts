@@ -1,0 +1,130 @@
+// Distinguishes a reloaded definition from a second definition with the same name.
+//
+// Development servers evaluate an edited module and its importers again, but retain the module that has the
+// app. They do not announce that, so the call stack has to show it. Doubtful cases count as reloads, because
+// a worker, which never reloads a module, rejects every duplicate.
+
+import { statSync } from "node:fs";
+import { findSourceMap } from "node:module";
+import { isAbsolute } from "node:path";
+import { fileURLToPath } from "node:url";
+
+import { type Callee, captureCallSites } from "./replay/call-stack.js";
+import { IS_WORKER } from "./runtime.js";
+
+/** The start of the name of a module in webpack, including its layer. The rest is a relative path. */
+const WEBPACK_PREFIX = /^webpack(-internal)?:\/\/[^/]*\/(\([^/]*\)\/)?/;
+/** Matches the files that contain several modules, and whose names change. */
+const CHUNK = /[\\/]\.next[\\/]|\.hot-update\.js$/;
+
+/** Identifies the current run of synchronous code. */
+let currentTurn: object | undefined;
+
+/**
+ * The statement of a module that has defined a task, a schedule, a hook or an outbox.
+ *
+ * @internal
+ */
+export class Site {
+  /** The source file, unless a bundler hides it. */
+  readonly #file: string | undefined;
+  /** The name and the hash of the evaluated code. */
+  readonly #script: string;
+  readonly #position: string;
+  readonly #turn: object;
+  readonly #timeMs = Date.now();
+
+  /** `callee` is the running function that the application has called. */
+  constructor(callee: Callee) {
+    const calls = captureCallSites(callee).filter((call) => !call.isAsync() && call.getLineNumber());
+    // The direct caller can be a helper that several modules share.
+    const call = calls.find(isModuleBody) ?? calls[0];
+    const name = call?.getScriptNameOrSourceURL() ?? "";
+    this.#file = call && sourceFileOf(name, call);
+    // Only V8 has the hash.
+    this.#script = `${name} ${call?.getScriptHash?.()}`;
+    this.#position = `${call?.getLineNumber()}:${call?.getColumnNumber()}`;
+    if (!currentTurn) void Promise.resolve().then(() => (currentTurn = undefined));
+    this.#turn = currentTurn ??= {};
+  }
+
+  /** Throws an error with `message`, unless this site can be a reloaded form of `earlier`. */
+  checkReplaces(earlier: Site | undefined, message: string): void {
+    if (!earlier || (!isWorker() && this.#mayReload(earlier))) return;
+    throw new Error(earlier.#file ? `${message} in ${earlier.#file}` : message);
+  }
+
+  /** Returns true if this site is certainly in another version of the module that has `earlier`. */
+  supersedes(earlier: Site): boolean {
+    const isSameFile = this.#file !== undefined && this.#file === earlier.#file;
+    return !isWorker() && isSameFile && this.#script !== earlier.#script;
+  }
+
+  #mayReload(earlier: Site): boolean {
+    // After an edit, the definition may also have moved to another file.
+    if (this.supersedes(earlier) || earlier.#isEdited()) return true;
+    if (this.#turn === earlier.#turn) return false;
+    if (this.#file === undefined || earlier.#file === undefined) return true;
+    // A module is evaluated again when one of its imports has changed, but Node.js evaluates a URL only once.
+    const isSameStatement = this.#script === earlier.#script && this.#position === earlier.#position;
+    return isSameStatement && !this.#script.startsWith("file:");
+  }
+
+  #isEdited(): boolean {
+    if (this.#file === undefined) return false;
+    try {
+      const editedMs = Math.floor(statSync(this.#file).mtimeMs);
+      return editedMs > this.#timeMs && editedMs <= Date.now();
+    } catch {
+      // The file was renamed or deleted. A bundle can also run without its sources.
+      return this.#turn !== currentTurn;
+    }
+  }
+}
+
+/**
+ * Hooks in the order of their registration, without those of outdated modules.
+ *
+ * @internal
+ */
+export class Hooks<H> {
+  /** The same array for the lifetime of the app. */
+  readonly list: H[] = [];
+  #entries: { hook: H; site: Site }[] = [];
+
+  add(hook: H, site: Site): void {
+    this.#entries = [...this.#entries.filter((entry) => !site.supersedes(entry.site)), { hook, site }];
+    this.list.splice(0, Infinity, ...this.#entries.map((entry) => entry.hook));
+  }
+}
+
+function isWorker(): boolean {
+  return IS_WORKER in globalThis;
+}
+
+function isModuleBody(call: NodeJS.CallSite): boolean {
+  const name = call.getFunctionName();
+  // Turbopack wraps each module in a function. Other loaders evaluate it as a script of its own.
+  if (name === "module evaluation" || name === "__TURBOPACK__module__evaluation__") return true;
+  const isWholeScript = call.getEnclosingLineNumber?.() === 1 && call.getEnclosingColumnNumber() === 1;
+  return isWholeScript && (!name || name === "eval");
+}
+
+function sourceFileOf(script: string, call: NodeJS.CallSite): string | undefined {
+  if (WEBPACK_PREFIX.test(script)) return script.replace(WEBPACK_PREFIX, "");
+  if (!CHUNK.test(script) && !process.env["NEXT_RUNTIME"]) return pathOf(script);
+  const entry = findSourceMap(script)?.findEntry(
+    (call.getLineNumber() ?? 1) - 1,
+    (call.getColumnNumber() ?? 1) - 1,
+  );
+  return entry && "originalSource" in entry ? pathOf(entry.originalSource) : undefined;
+}
+
+function pathOf(name: string): string | undefined {
+  try {
+    if (name.startsWith("file:")) return fileURLToPath(name);
+  } catch {
+    return undefined;
+  }
+  return isAbsolute(name) ? name.replace(/\?.*/, "") : undefined;
+}
