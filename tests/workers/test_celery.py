@@ -25,6 +25,7 @@ from taskd_worker import App, RequestError, ResultExpired
 
 celery: Any = importlib.import_module("celery")
 errors: Any = importlib.import_module("celery.exceptions")
+kombu: Any = importlib.import_module("kombu")
 kombu_errors: Any = importlib.import_module("kombu.exceptions")
 publishing: Any = importlib.import_module("taskd_worker.celery._publishing")
 slots: Any = importlib.import_module("taskd_worker.celery._slots")
@@ -807,6 +808,58 @@ def test_queues_beat_signals_and_warnings(other: Site) -> None:
         other.remove_schedule(schedule["name"])
     assert shop.app.control.purge() > 1
     assert ordinary.state == "REVOKED"
+
+
+def test_each_declaration_returns_the_length_of_its_queue(other: Site) -> None:
+    for queue in ("celery", "celery", "celery", "mail"):
+        shop.add.apply_async((1, 1), queue=queue)
+    shop.add.apply_async((1, 1), countdown=3600)
+    with shop.app.connection() as connection:
+        channel, counts = connection.default_channel, list[int]()
+        for passive in (False, True):
+            assert channel.queue_declare("celery", passive=passive) == ("celery", 4, 0)
+        assert kombu.Queue("mail", channel=channel).queue_declare().message_count == 1
+        assert channel.queue_declare("unused").message_count == 0
+        kombu.Queue("mail", channel=channel, on_declared=lambda _, count, __: counts.append(count)).declare()
+        assert counts == [1]
+    assert shop.app.control.purge() == 4
+
+
+def test_a_publisher_does_not_count_its_queue(other: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("taskd_worker.celery._control.waiting", waiting := Mock())
+    shop.add.apply_async((1, 1), queue=tag()).revoke()
+    waiting.assert_not_called()
+
+
+@pytest.mark.parametrize("is_custom", [False, True])
+def test_beat_scheduler_can_be_a_class(other: Site, monkeypatch: pytest.MonkeyPatch, is_custom: bool) -> None:
+    beat = importlib.import_module("celery.beat")
+    scheduler = type("Own", (beat.Scheduler,), {}) if is_custom else beat.PersistentScheduler
+    entry = {"task": "shop.add", "schedule": 60, "args": (1, 1)}
+    monkeypatch.setitem(shop.app.conf, "beat_scheduler", scheduler)
+    monkeypatch.setitem(shop.app.conf, "beat_schedule", {"tick": entry})
+    monkeypatch.setattr("taskd_worker.celery._transport.warn_once", warn := Mock())
+
+    # A worker leaves the entries to `celery beat`, or else `celery beat` warns that they run twice.
+    cluster = shop.app.backend._cluster
+    importlib.import_module("taskd_worker.celery._beat").Beat(cluster, shop.app)
+    result = shop.add.apply_async((1, 1), headers={"celery_beat_task": True})
+    assert other.task(result)["state"] == "queued"
+    assert (bool(cluster.app._schedules), warn.called) == (not is_custom, not is_custom)
+
+
+def test_a_batched_task_stops_the_worker(other: Site) -> None:
+    (other.directory / "batched.py").write_text(
+        "import celery\n"
+        "class Batches(celery.Task):\n"
+        "    def Strategy(self, *_): ...\n"
+        "@celery.shared_task(base=Batches, flush_every=10)\n"
+        "def count(requests): ...\n"
+    )
+    worker = other.start(settings={"imports": ["batched"]})
+    assert worker.wait() == 1
+    assert "the task batched.count uses celery-batches" in worker.output()
+    assert "Traceback" not in worker.output()
 
 
 def test_a_late_tick_expires_like_the_latest_skipped_one() -> None:

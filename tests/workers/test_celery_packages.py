@@ -95,3 +95,21 @@ def test_django_post_office_with_the_database_scheduler_and_backend(
     mailroom.start("celery", "-A", "celery_mailroom", "beat")
     mailroom.send_through_faults()
     assert mailroom.run("-c", CHORD) == "[1, 2] SUCCESS\n"
+
+
+@pytest.mark.long
+def test_celery_batches_is_rejected_at_startup(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    python = virtual_env("celery-batches", "celery==5.6.3", "celery-batches==0.11")
+    (tmp_path / "clicks.py").write_text(
+        "import celery, celery_batches\n"
+        "app = celery.Celery()\n"
+        "app.conf.broker_transport = 'taskd_worker.celery:Transport'\n"
+        "@app.task(base=celery_batches.Batches)\n"
+        "def count(requests): ...\n"
+    )
+    command: list[str | Path] = [python, "-m", "taskd_worker", "run", "--celery", "clicks"]
+    env = {"PYTHONPATH": PYTHONPATH, "TASKD_URL": f"unix:{tmp_path}/absent.sock"}
+    worker = Process(command, tmp_path / "worker.log", env=env)
+    stack.callback(worker.close)
+    assert worker.wait() == 1
+    assert "the task clicks.count uses celery-batches" in worker.output()

@@ -22,7 +22,7 @@ from .._context import Context
 from .._errors import Fail, RequestError
 from .._handler import Declined
 from .._log import logger
-from . import _codec, _delivery
+from . import _codec, _delivery, _options
 from ._cluster import INTERNAL_PRIORITY, Cluster, display_name, now_ms
 from ._delivery import Delivery
 
@@ -55,8 +55,8 @@ class Beat:
         self._entries: dict[str, Any] = {}
         if not cluster.runs_beat:
             return
-        if not str(app.conf.beat_scheduler).startswith("celery.beat"):
-            logger().warning("beat_scheduler is %s, so `celery beat` has to run", app.conf.beat_scheduler)
+        if custom := _options.custom_scheduler(app):
+            logger().warning("beat_scheduler is %s, so `celery beat` has to run", custom)
             return
         if not app.conf.beat_schedule:
             return

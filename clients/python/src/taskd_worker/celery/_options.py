@@ -81,6 +81,15 @@ def check(app: Any, task: Any) -> None:
         Spec(task.name, {}).updated(options, _signature(task).parameters)
 
 
+def custom_scheduler(app: Any) -> str | None:
+    """Returns the name of `beat_scheduler`, which can be a class, or None if it is one of Celery's own."""
+    scheduler = app.conf.beat_scheduler
+    name = (
+        f"{scheduler.__module__}:{scheduler.__qualname__}" if inspect.isclass(scheduler) else str(scheduler)
+    )
+    return None if name.startswith(("celery.beat:", "celery.beat.")) else name
+
+
 def _check_names(names: Iterable[str]) -> None:
     """Celery accepts any option, so a misspelled one would have no effect."""
     for name in names:

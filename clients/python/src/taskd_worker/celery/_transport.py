@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import sys
 import threading
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
-from amqp.protocol import queue_declare_ok_t
 from kombu import serialization
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
@@ -56,11 +56,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         super().basic_consume(queue, *args, **kwargs)
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **kwargs: Any) -> Any:
-        # Applications read the length of a queue with a passive declaration.
-        if not (queue and passive):
-            return super().queue_declare(queue, **kwargs)
+        declared = super().queue_declare(queue, passive, **kwargs)
+        # Publishers declare their queues too. They must not pay for a count, or need the cluster for it.
+        if not queue or ".reply." in queue or _discards_declaration():
+            return declared
         with as_broker(self.connection.client.connect_timeout):
-            return queue_declare_ok_t(queue, _control.waiting(self.connection.cluster, queue), 0)
+            return declared._replace(message_count=_control.waiting(self.connection.cluster, queue))
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:
         if ".reply." not in queue:
@@ -151,11 +152,19 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         return super().establish_connection()
 
 
+def _discards_declaration() -> bool:
+    """Returns true inside kombu's `Queue.declare`, unless the queue passes the count to a callback."""
+    return any(
+        frame.f_code.co_name == "_create_queue"
+        and frame.f_globals.get("__name__") == "kombu.entity"
+        and not frame.f_locals["self"].on_declared
+        for frame, _ in traceback.walk_stack(sys._getframe())
+    )
+
+
 def _warn_about_beat(task: str) -> None:
-    conf = _options.definition_of(task)[0].conf
-    if conf.beat_scheduler.startswith("celery.") and any(
-        e["task"] == task for e in conf.beat_schedule.values()
-    ):
+    app = _options.definition_of(task)[0]
+    if not _options.custom_scheduler(app) and any(e["task"] == task for e in app.conf.beat_schedule.values()):
         warn_once(
             f"{task} runs twice, because the cluster also runs beat_schedule: "
             'stop `celery beat`, or set broker_transport_options["beat"] to False'

@@ -74,6 +74,11 @@ def has_green_pool(app: Any) -> bool:
     return any(name in str(app.conf.worker_pool) for name in ("gevent", "eventlet"))
 
 
+def is_batched(task: Any) -> bool:
+    """Returns true for a task of celery-batches, or of a copy of the former `celery.contrib.batches`."""
+    return bool(task.Strategy != Task.Strategy) and hasattr(task, "flush_every")
+
+
 def warnings(app: Any, pool: str | None) -> Iterator[str]:
     """Call this before `worker_init`, at which Celery's own integrations connect to further signals."""
     settings = {**_SETTINGS, **(_BACKEND_SETTINGS if isinstance(app.backend, Backend) else {})}
