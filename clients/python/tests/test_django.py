@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import django
 import pytest
@@ -16,13 +17,14 @@ from django.db import connection, transaction
 from django.test import TestCase, override_settings
 from django.utils import timezone
 from processes import WORKER, Dev, Worker, environment, until
-from taskd_worker import App, TaskFailed, Testing, _django_db
+from taskd_worker import App, Flow, TaskFailed, Testing, _django_db
+from taskd_worker._client.transport import Request
 
 os.environ["DJANGO_SETTINGS_MODULE"] = "mailer.settings"
 django.setup()
 
 from mailer import tasks  # noqa: E402
-from taskd_worker.django import TaskdBackend, get_app, using  # noqa: E402
+from taskd_worker.django import TaskdBackend, get_app, step, using  # noqa: E402
 from taskd_worker.django._compat import exceptions, signals  # noqa: E402
 
 
@@ -167,6 +169,102 @@ def test_other_backends_ignore_the_options(tmp_path: Path, monkeypatch: pytest.M
     with override_settings(TASKS={"default": backend}):
         assert get_app().name == "django"
         assert using(tasks.send, retries=3).enqueue("ada").return_value["to"] == "ada"
+        get_app().schedule("other", "@daily", step(tasks.describe))
+        with get_app().testing() as testing, pytest.raises(TypeError, match="has another BACKEND"):
+            testing.stub(tasks.send, print)
+
+
+def test_a_schedule_runs_a_task_with_its_options(dev: Dev, tmp_path: Path) -> None:
+    (tmp_path / "periodic_settings.py").write_text(
+        "from mailer.settings import *\n"
+        "TASKS['default']['OPTIONS'].update(NAME='periodic', MODULES=['periodic'])\n"
+    )
+    (tmp_path / "periodic.py").write_text(
+        "from mailer.tasks import send\n"
+        "from taskd_worker.django import get_app, step, using\n"
+        "urgent = using(send, slots=2, fifo=True).using(priority=5, queue_name='bulk')\n"
+        "get_app().schedule('digest', '@every 1s', step(urgent, 'ada', path='p'))\n"
+    )
+    command = [*WORKER, "run", "--django", "periodic_settings", "--queue", "bulk", "--concurrency", "2"]
+    with Worker(tmp_path, command, environment(TASKD_URL=dev.url)):
+        runs = "/v1/tasks?kind=periodic.bulk&state=succeeded"
+        run = until(lambda: dev.get(runs)["tasks"], "a run")[0]
+    App("test", url=dev.url)._client.request(Request("POST", "/v1/schedules/periodic-digest/pause", b"{}"))
+    spec = run["spec"]
+    assert (spec["name"], spec["priority"], spec["retries"]["max"]) == ("mailer.tasks.send", 5, 1)
+    assert (spec["rules"]["placing"]["slots"], spec["rules"]["fifo"]) == (2, True)
+    backend = {"BACKEND": "taskd_worker.django.TaskdBackend", "QUEUES": []}
+    with override_settings(TASKS={"default": {**backend, "OPTIONS": {"NAME": "periodic", "URL": dev.url}}}):
+        result = tasks.send.get_result(run["id"])
+    assert (result.args, result.return_value) == (["ada"], {"to": "ada", "path": "p"})
+
+
+def test_invalid_steps_are_rejected() -> None:
+    with pytest.raises(TypeError, match="decorated with @task"):
+        step(tasks.undecorated, "path")
+    with pytest.raises(TypeError, match="is not JSON"):
+        step(tasks.send, object())
+    with edition(), pytest.raises(TypeError, match="missing a required argument: 'to'"):
+        step(tasks.send)
+    with pytest.raises(ValueError, match="without key or at"):
+        get_app().schedule("late", "@daily", step(tasks.send.using(run_after=timezone.now()), "ada"))
+
+
+@pytest.mark.parametrize("mock", [Mock, AsyncMock])
+def test_a_stub_replaces_one_task_of_a_queue(
+    mock: type[Mock], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    day = date(2030, 1, 1)
+    stub = mock(side_effect=[OSError(), {7: day}])
+    with edition(TASK_OPTIONS={"retries": 1}) as testing:
+        testing.stub(tasks.following, print)
+        testing.stub(tasks.following, stub)
+        stubbed, real = tasks.following.enqueue(day), tasks.send.enqueue("ada")
+        testing.run()
+        assert (finished(stubbed).attempts, stubbed.return_value) == (2, {7: day})
+        assert finished(real).return_value["to"] == "ada"
+        stub.assert_called_with(day)
+    with edition(TASK_OPTIONS={"retries": 1}):
+        assert step(tasks.following, day).submit().result() == {1: date(2030, 1, 2)}
+
+
+def test_a_stub_leaves_the_failure_callback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with get_app().testing() as testing:
+        testing.stub(tasks.deliver, Mock(side_effect=ZeroDivisionError))
+        result = tasks.deliver.using(queue_name="bulk").enqueue("reset", "report")
+    assert Path("report").read_text() == f"{result.id} ZeroDivisionError eu"
+
+
+def test_an_async_test_runs_queries_and_async_functions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+
+    async def main() -> list[str]:
+        async with get_app().testing() as testing:
+            testing.stub(tasks.opaque, AsyncMock(return_value=1))
+            enqueued = [tasks.opaque, tasks.describe, tasks.inherits_connection]
+            return [(await task.aget_result((await task.aenqueue()).id)).status for task in enqueued]
+
+    assert async_to_sync(main)() == ["SUCCESSFUL"] * 3
+    connection.close()
+
+
+def test_a_workflow_of_another_app_runs_a_stubbed_task(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    other = App("other", edition="0.7")
+
+    @other.workflow
+    def welcome(flow: Flow) -> list[str]:
+        return [flow.run(f"mail {size}", step(tasks.send, "x" * size)) for size in (20_000, 1, 2)]
+
+    with other.testing() as testing:
+        testing.stub(tasks.send, lambda to: str(len(to)))
+        assert welcome.submit().result() == ["20000", "1", "2"]
 
 
 @pytest.mark.parametrize(

@@ -79,6 +79,10 @@ class Handler(ABC):
     def _require_version(self, version: int) -> None:  # noqa: B027 - only workflows have versions
         """Raises `Declined` if this is a workflow with a lower version."""
 
+    async def _run_blocking(self, attempt: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+        """Runs an attempt that is not async for an async test."""
+        return attempt()
+
 
 @dataclass(frozen=True)
 class Failure:

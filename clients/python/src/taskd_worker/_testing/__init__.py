@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
 import inspect
 import json
 import math
@@ -15,7 +16,7 @@ from contextlib import ContextDecorator
 from contextvars import copy_context
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from urllib.parse import unquote
 
 from .. import _execution
@@ -40,6 +41,11 @@ _POLL_SECONDS = 0.005
 _TIMERS_MAX = 100_000
 
 
+class _DjangoTask(Protocol):
+    @property
+    def module_path(self) -> str: ...
+
+
 class Testing:
     """The tasks of one `with app.testing()` block."""
 
@@ -55,14 +61,19 @@ class Testing:
         records = list(self._transport.queue.records.values())
         return [record.snapshot() for record in records if "history" not in record.spec]
 
-    def stub(self, task: Task[..., Any], function: Callable[..., object]) -> None:
-        """Replaces the handler of a task or a workflow until test mode ends.
+    def stub(self, task: Task[..., Any] | _DjangoTask, function: Callable[..., object]) -> None:
+        """Replaces the handler of a task, a Django task or a workflow until test mode ends.
 
-        The function takes the submitted arguments, without a flow, and can be async.
+        The function takes the submitted arguments, without a flow or Django's context, and can be async.
         """
-        if not (isinstance(task, Task) and callable(function)):
+        if not (callable(function) and (isinstance(task, Task) or hasattr(task, "module_path"))):
             raise TypeError("stub expects a task or a workflow, and a function")
-        self._transport.queue.stubs[task.kind] = _Stub(task, function)
+        if isinstance(task, Task):
+            self._transport.queue.stubs[task.kind] = _Stub(task, function)
+        else:
+            # An import statement would make the type checkers of all applications require Django.
+            handlers = importlib.import_module("..django._handler", __package__)
+            self._transport.django_stubs.append(handlers.Stub(task, function))
 
     def set_nominal_time(self, local_time: str, zone: str = "UTC") -> None:
         """Sets `context().nominal_time` for the tasks and workflows that are submitted from now on.
@@ -132,6 +143,8 @@ class _Stub(Handler):
 class _LocalTransport(Transport):
     def __init__(self, app: App, eager: bool) -> None:
         self.queue = Queue()
+        self.django_stubs: list[Any] = []
+        """Django's tasks share the kinds of their queues. The last stub that matches applies."""
         self._app = app
         self._eager = eager
         self._lock = threading.Lock()
@@ -186,7 +199,7 @@ class _LocalTransport(Transport):
             if _execution.is_async(self._app, context.kind, stub):
                 self._finish(context, self._block_on(_execution.arun(self._app, context, stub)))
             else:
-                self._finish(context, copy_context().run(_execution.run, self._app, context, stub))
+                self._finish(context, self._run(context, stub))
 
     async def adrain(self, wake: bool = True) -> None:
         for awaitable in self._startup():
@@ -194,8 +207,10 @@ class _LocalTransport(Transport):
         for context, stub in self._attempts(wake):
             if _execution.is_async(self._app, context.kind, stub):
                 self._finish(context, await _execution.arun(self._app, context, stub))
-            else:
-                self._finish(context, copy_context().run(_execution.run, self._app, context, stub))
+                continue
+            attempt = partial(self._run, context, stub)
+            handler = stub or self._app._tasks.get(context.kind)
+            self._finish(context, await handler._run_blocking(attempt) if handler else attempt())
 
     def advance(self, duration_ms: int) -> Iterator[None]:
         """Advances the clock. The caller drains the queue at the start and after each timer."""
@@ -261,7 +276,14 @@ class _LocalTransport(Transport):
             if context is None:
                 return
             context._on_write = partial(self._write, context)
-            yield context, None if context._start["workflow"] else self.queue.stubs.get(context.kind)
+            yield context, None if context._start["workflow"] else self._stub_for(context)
+
+    def _stub_for(self, context: Context) -> Handler | None:
+        matching = (stub for stub in reversed(self.django_stubs) if stub.matches(context))
+        return self.queue.stubs.get(context.kind) or next(matching, None)
+
+    def _run(self, context: Context, stub: Handler | None) -> _execution.End:
+        return copy_context().run(_execution.run, self._app, context, stub)
 
     def _write(self, context: Context, data: bytes) -> None:
         with self._lock:

@@ -2,6 +2,6 @@
 
 from ._backend import TaskdBackend
 from ._definition import options, using
-from ._handler import get_app
+from ._handler import get_app, step
 
-__all__ = ["TaskdBackend", "get_app", "options", "using"]
+__all__ = ["TaskdBackend", "get_app", "options", "step", "using"]

@@ -28,6 +28,7 @@ from .._client import transfers
 from .._client.transport import Download, Operation, Request
 from .._encoding import json as _json
 from .._encoding import references
+from .._encoding.signature import Arguments
 from .._errors import RequestError
 from .._kinds import KIND
 from .._options import Spec
@@ -186,26 +187,36 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             options["rate_key"] = self._scope(path)
         return self._default_spec(task.queue_name, path).updated(defined, parameters).updated(options)
 
+    def _encode(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+        if self._app()._typed:
+            return signature_of(task, True).encode(args, kwargs)
+        path = task.module_path
+        return (
+            [_argument(value, f"argument {index} of {path}") for index, value in enumerate(args, 1)],
+            {key: _argument(value, f"argument {key!r} of {path}") for key, value in kwargs.items()},
+        )
+
+    def _call(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any], **extra: int) -> _submit.Call:
+        """Takes encoded arguments, and further members of the payload."""
+        app = self._app()
+        signature = signature_of(task, app._typed)
+        spec = self._spec(task, signature.names)
+        fields = spec.fields(signature.select(spec.placeholders, args, kwargs))
+        if definition_of(task).on_failure:
+            fields += f',"on_failure_kind":"{_kinds.of_callback(app.name, spec.kind)}"'
+        payload = _json.dumps({"args": [task.module_path, *args], "kwargs": kwargs, **extra})[1:-1]
+        return _submit.Call(app, spec, fields, payload, False, signature.decode_result)
+
     def _enqueue(
         self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any], transactions: Sequence[Any]
     ) -> Operation[Any]:
         """Returns the result. With `transactions`, the task is validated now and submitted after them."""
         self.validate_task(task)
-        path, app = task.module_path, self._app()
-        signature = signature_of(task, app._typed)
-        if app._typed:
-            args, kwargs = signature.encode(args, kwargs)
-        else:
-            args = [_argument(value, f"argument {index} of {path}") for index, value in enumerate(args, 1)]
-            kwargs = {key: _argument(value, f"argument {key!r} of {path}") for key, value in kwargs.items()}
-        spec = self._spec(task, signature.names)
-        fields = spec.fields(signature.select(spec.placeholders, args, kwargs))
-        if definition_of(task).on_failure:
-            fields += f',"on_failure_kind":"{_kinds.of_callback(app.name, spec.kind)}"'
+        app = self._app()
+        args, kwargs = self._encode(task, args, kwargs)
         # The response has no time, and `get_result` must return the same value as this method.
         now_ms = time.time_ns() // 1_000_000
-        payload = _json.dumps({"args": [path, *args], "kwargs": kwargs, "enqueued_ms": now_ms})[1:-1]
-        call = _submit.Call(app, spec, fields, payload, False)
+        call = self._call(task, args, kwargs, enqueued_ms=now_ms)
         if app._outbox and self._uses_outbox():
             id = app._outbox._add(connections[self.options["OUTBOX"]], [call])[0].id
         elif transactions:

@@ -11,20 +11,23 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from .. import _kinds
 from .._app import App
+from .._client.transport import replaying
 from .._context import Context
 from .._encoding import json as _json
 from .._encoding import payload as _payload
 from .._encoding.payload import Payload
 from .._encoding.references import is_large
 from .._errors import Fail, Snooze
+from .._graph import Step
 from .._handler import Declined, Handler, Invocation, failure_in
 from .._options import Spec
+from .._submit import Call
 from ._backend import TaskdBackend
 from ._compat import base, signals, tasks
 from ._definition import definition_of, has_callbacks, signature_of
@@ -42,6 +45,28 @@ def get_app(alias: str = "default") -> App:
     for kind, handler in _handlers(backend, backend.queues).items():
         app._tasks.setdefault(kind, handler)
     return app
+
+
+def step(task: Any, /, *args: Any, **kwargs: Any) -> Step[Any]:
+    """Returns a Django task with its arguments as a step for a schedule, a chain, a group or a workflow."""
+    if not isinstance(task, base.Task):
+        raise TypeError(f"step expects a function that is decorated with @task, but got {task!r:.80}")
+    if not isinstance(backend := task.get_backend(), TaskdBackend):
+        # Modules that declare schedules must also load with the backend of the test settings.
+        backend = TaskdBackend(task.backend, {})
+    original = (task.module_path, *args, kwargs)
+
+    def encode() -> Call:
+        call: Call = backend._call(task, *backend._encode(task, args, kwargs))
+        return call._replace(original=original)
+
+    if replay := replaying.get():
+        signature = signature_of(task, backend._app()._typed)
+        spec = backend._spec(task, signature.names)
+        outline = Call(backend._app(), spec, "", "", False, signature.decode_result, original)
+        made: Step[Any] = replay.make_step(outline, encode)
+        return made
+    return Step([encode()])
 
 
 def import_tasks(alias: str) -> None:
@@ -109,9 +134,37 @@ class _Dispatcher(Handler):
             raise Declined(str(error)) from None
         return self._bind(backend, task, context, Payload(args, payload.kwargs, None))
 
+    async def _run_blocking(self, attempt: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+        # Django permits neither queries nor `async_to_sync` in the thread of an event loop.
+        end: dict[str, Any] = await sync_to_async(attempt)()
+        return end
 
-def _task(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -> Invocation:
-    call = partial(_run, backend, task, attempt, payload)
+
+class Stub(_Dispatcher):
+    """Replaces the function of one task in test mode, in all queues of its backend."""
+
+    def __init__(self, task: Any, function: Callable[..., object]) -> None:
+        if not isinstance(backend := task.get_backend(), TaskdBackend):
+            raise TypeError(f"cannot stub {task.module_path}: TASKS[{task.backend!r}] has another BACKEND")
+        queue = task.queue_name
+        super().__init__(backend.alias, backend._kind(queue), queue, partial(_task, stub=function))
+        self._backend = backend
+        self._path = task.module_path
+
+    def matches(self, context: Context) -> bool:
+        queue = context.kind.removeprefix(self._backend._kind(""))
+        is_own = queue != context.kind and queue in (self._backend.queues or [queue])
+        return is_own and not context._start["failure"] and _payload.read(context).args[:1] == [self._path]
+
+
+def _task(
+    backend: TaskdBackend,
+    task: Any,
+    attempt: Context,
+    payload: Payload,
+    stub: Callable[..., object] | None = None,
+) -> Invocation:
+    call = partial(_run, backend, task, attempt, payload, stub)
     return Invocation(task.module_path, call, lambda encoded: encoded, definition_of(task).retry)
 
 
@@ -120,18 +173,23 @@ def _callback(backend: TaskdBackend, task: Any, attempt: Context, payload: Paylo
         raise Declined(f"this version of {task.module_path} has no failure callback")
 
     def call() -> None:
-        result = callback(failure_in(attempt, payload, signature_of(task, backend._app()._typed)))
-        if inspect.isawaitable(result):
-            async_to_sync(_wait_for)(result)
+        _resolve(callback(failure_in(attempt, payload, signature_of(task, backend._app()._typed))))
 
     return Invocation(f"{task.module_path}.on_failure", call)
 
 
-async def _wait_for(awaitable: Awaitable[object]) -> None:
-    await awaitable
+def _resolve(result: object) -> object:
+    """Waits for the result of a function that may be async."""
+    return async_to_sync(_wait_for)(result) if inspect.isawaitable(result) else result
 
 
-def _run(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -> str | None:
+async def _wait_for(awaitable: Awaitable[object]) -> object:
+    return await awaitable
+
+
+def _run(
+    backend: TaskdBackend, task: Any, attempt: Context, payload: Payload, stub: Callable[..., object] | None
+) -> str | None:
     """Runs a task between Django's signals, and returns its encoded result."""
     start, now = attempt._start, timezone.now()
     signature = signature_of(task, backend._app()._typed)
@@ -154,7 +212,7 @@ def _run(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -
         args, kwargs = signature.decode(payload.args, payload.kwargs)
         leading = [base.TaskContext(task_result=result)] if task.takes_context else []
         # `call` runs an async function with `async_to_sync`, so its queries use this thread's connection.
-        value = task.call(*leading, *args, **kwargs)
+        value = task.call(*leading, *args, **kwargs) if stub is None else _resolve(stub(*args, **kwargs))
         encoded = signature.encode_result(value)
         if encoded and is_large(encoded):
             _require_storage(backend._app(), task, encoded)
