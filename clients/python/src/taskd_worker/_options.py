@@ -27,6 +27,8 @@ class Options(TypedDict, total=False):
     disconnect_tolerance: Duration | None
     warn_after: Duration | None
     priority: int | None
+    fifo: bool | None
+    slots: int | None
     delay: Duration | None
     jitter: Duration | None
     at: datetime | None
@@ -68,8 +70,13 @@ _ATTEMPT_OPTIONS = {
     "on_lost",
     "rate",
     "rate_key",
+    "fifo",
+    "slots",
 }
 _RATE = re.compile(r"[1-9]\d*/\S.*", re.ASCII)
+
+# The largest worker that the protocol permits.
+_SLOTS_MAX = 4096
 
 
 class Template:
@@ -139,7 +146,8 @@ class Spec:
                 similar = difflib.get_close_matches(name, Options.__annotations__, 1)
                 hint = f": did you mean {similar[0]!r}?" if similar else ""
                 raise TypeError(f"unknown task option {name!r}{hint}")
-            if value is None:
+            # Nodes before 0.6 reject the field `fifo` even if it is false.
+            if value is None or (name == "fifo" and value is False):
                 values.pop(name, None)
             else:
                 values[name] = _convert(name, value, parameters)
@@ -198,6 +206,12 @@ def _convert(name: str, value: Any, parameters: Collection[str] | None) -> Any:
         return integer(value, 0, 2**32 - 1)
     if name == "priority":
         return integer(value, -100, 100)
+    if name == "slots":
+        return integer(value, 1, _SLOTS_MAX)
+    if name == "fifo":
+        if not isinstance(value, bool):
+            raise invalid("True or False")
+        return value
     if name == "at":
         if not isinstance(value, datetime) or value.utcoffset() is None:
             raise invalid("a datetime with a time zone")

@@ -16,7 +16,7 @@ _DAY_MS = 24 * _HOUR_MS
 _TEN_YEARS_MS = 10 * 366 * _DAY_MS
 _COUNT_MAX = 2**32 - 1
 
-_INTEGERS = {"priority": (-100, 100), "retries": (0, 1000)}
+_INTEGERS = {"priority": (-100, 100), "retries": (0, 1000), "slots": (1, 100_000)}
 
 # The bounds in milliseconds, and their description.
 _TIMEOUT = (1, 2**64, "greater than zero")

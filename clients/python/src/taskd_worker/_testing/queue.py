@@ -98,6 +98,7 @@ class Queue:
         """The nominal time of new tasks. Steps have that of their workflow."""
         self._series: dict[tuple[str, str], Series] = {}
         self._ready: list[tuple[int, int, str]] = []
+        self._positions = itertools.count()
         self._snoozed: list[Record] = []
         self._by_key: dict[str, Record] = {}
         self._by_unique: dict[tuple[str, str], Record] = {}
@@ -134,7 +135,7 @@ class Queue:
             if "debounce" in spec:
                 waiting.spec["payload"] = spec["payload"]
             return {"id": waiting.id}
-        record = self.records[id] = Record(id, spec, len(self.records))
+        record = self.records[id] = Record(id, spec, next(self._positions))
         parent = self.records.get((spec.get("step") or {}).get("run", ""))
         record.nominal = parent.nominal if parent else self.nominal
         if spec.get("workflow"):
@@ -185,6 +186,9 @@ class Queue:
 
     def make_ready(self, record: Record) -> None:
         record.state = "queued"
+        if record.attempts and record.spec.get("fifo"):
+            # As in a cluster, the tasks that are already waiting overtake a retry.
+            record.position = next(self._positions)
         heapq.heappush(self._ready, (-record.spec.get("priority", 0), record.position, record.id))
 
     def start(self) -> Context | None:
