@@ -7,6 +7,7 @@ pub(crate) mod quarantine;
 pub(crate) mod revocation;
 pub(crate) mod runner;
 mod selection;
+mod size;
 mod suspects;
 mod versions;
 pub(crate) mod workers;

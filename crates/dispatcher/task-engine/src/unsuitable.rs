@@ -34,6 +34,19 @@ pub fn why_unsuitable(fleet: &Fleet, need: &Need) -> Option<Explanation> {
     Some(why_unsuited(need, &seen))
 }
 
+/// Explains that the workers which meet a task's other requirements have too few slots, even when idle.
+pub(crate) fn why_workers_too_small(fleet: &Fleet, need: &Need) -> Option<Explanation> {
+    let single_slot = Need { slots: 1, ..need.clone() };
+    let matching = fleet.workers_for(need).filter(|runner| runner.suits(&single_slot));
+    // A worker has no slots while it starts.
+    let most = matching.map(Runner::size).max().filter(|most| (1..need.slots).contains(most))?;
+    let reason = format!(
+        "the task needs {} slots on one worker, but the largest eligible worker for kind {:?} has {most}",
+        need.slots, need.kind
+    );
+    Some(Explanation::new(reason, Hint::StartMatchingWorker))
+}
+
 /// Explains that there are nodes for this kind of task, but none with the labels, slots or user that the
 /// task requires.
 fn why_unsuited(need: &Need, nodes: &[(&NodeId, &Runner)]) -> Explanation {

@@ -10,6 +10,7 @@ use proto::{AttemptId, Grant, Incarnation};
 
 use super::quarantine::Quarantine;
 use super::revocation::Revocation;
+use super::size::Peak;
 use super::workers::Seat;
 use crate::queue::{Label, Need};
 
@@ -58,6 +59,8 @@ pub struct Runner {
     pub(super) decisions: u32,
     /// Number of a worker's separate slots for decisions; `None` if they share its regular slots.
     pub(super) decision_slots: Option<u32>,
+    /// The most slots that a worker has offered.
+    pub(super) peak: Peak,
     /// Attempts that have yet to be sent to the runner, in this order.
     pub outbox: VecDeque<AttemptId>,
     /// Number of start requests in flight.
@@ -87,7 +90,7 @@ impl Runner {
             && self.capacity.kinds.contains(&need.kind)
             && need.labels.iter().all(|(key, value)| self.capacity.labels.get(key) == Some(value))
             && need.terms.iter().all(|term| term.is_met_by(&self.capacity.labels))
-            && need.slots <= self.capacity.slots.max(1)
+            && need.slots <= self.size().max(1)
             && self.allows_user(need.user.as_deref())
             && need.capabilities.iter().all(|capability| self.lacks(capability).is_none())
             && (self.accepts_references || !need.has_references)

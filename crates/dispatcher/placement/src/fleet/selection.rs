@@ -45,6 +45,11 @@ impl Fleet {
         !self.reserved.is_empty()
     }
 
+    /// Returns true if the slots that the task could use on the node are reserved for a multi-slot task.
+    pub fn is_reserved(&self, node: &NodeId, need: &Need) -> bool {
+        self.reserved.contains_key(node) && self.get(node).is_some_and(|it| !it.uses_decision_slot(need))
+    }
+
     /// Returns true if the node has room for a task with these requirements now.
     fn has_place(&self, node: &NodeId, need: &Need) -> bool {
         #[cfg(any(test, feature = "testing"))]

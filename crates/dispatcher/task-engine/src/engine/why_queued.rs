@@ -12,7 +12,7 @@ use task_store::Task;
 use super::Engine;
 use crate::describe::{Explanation, attribution, bounded};
 use crate::start_conditions::quotas::why_quota;
-use crate::unsuitable::why_unsuitable;
+use crate::unsuitable::{why_unsuitable, why_workers_too_small};
 use crate::values::starts::need_of;
 
 /// Upper bound on the number of tasks ahead in the queue that an explanation counts.
@@ -144,6 +144,9 @@ impl Engine {
         if self.fleet.lacks_references(need) {
             return self.workers.why_no_transfers(&self.fleet, need);
         }
+        if let Some(reason) = why_workers_too_small(&self.fleet, need) {
+            return reason;
+        }
         let eligible = || self.fleet.available(need, now.at).map(|(_, runner)| runner);
         if eligible().next().is_none() {
             return Explanation::new(
@@ -160,6 +163,10 @@ impl Engine {
             return reason;
         }
         let free = || self.fleet.available(need, now.at).filter(|(_, it)| it.free_for(need) >= need.slots);
+        if free().next().is_some() && free().all(|(worker, _)| self.fleet.is_reserved(worker, need)) {
+            let reason = "the free slots of the eligible workers are reserved for a task that needs several";
+            return Explanation::new(reason, Hint::AddWorkers);
+        }
         if free().any(|(worker, _)| !self.fleet.is_reserved_for_suspect(worker, need, now.at)) {
             return Explanation::without_hint("the task is about to be assigned");
         }
@@ -170,6 +177,14 @@ impl Engine {
             } else {
                 "the workers with free slots have just started a task that may crash them"
             };
+            return Explanation::new(reason, Hint::AddWorkers);
+        }
+        if let Some(most @ 1..) = eligible().map(|runner| runner.free_for(need)).max() {
+            let reason = format!(
+                "the task needs {} slots on one worker, but no eligible worker has more than {most} free; {}",
+                need.slots,
+                self.tasks_ahead(task)
+            );
             return Explanation::new(reason, Hint::AddWorkers);
         }
         let slots: u64 = eligible().map(|runner| u64::from(runner.slots_for(need))).sum();
@@ -209,7 +224,7 @@ impl Engine {
 
     /// Describes the position of a task in the queue.
     fn tasks_ahead(&self, task: &Task) -> String {
-        let ahead = self.queue.ahead(self.place(task), AHEAD_MAX);
+        let ahead = self.queue.ahead(self.place(task), self.settings.priority_overtakes_max, AHEAD_MAX);
         let many = if ahead >= AHEAD_MAX { "more than " } else { "" };
         let turns = match task.spec.rules().keys.as_ref().and_then(|keys| keys.fair.as_ref()) {
             Some(key) => {

@@ -105,6 +105,7 @@ impl Engine {
         let withdrawals = self.fences.renew_lease(now, id);
         self.write_withdrawals(now, &id.name, withdrawals);
         self.fleet.offer_worker(&id.name, now.at, capacity);
+        self.fleet.observe_size(&id.name, transferring.len(), now.at);
         self.fleet.set_decision_slots(&id.name, decision_slots, now.at);
         self.fleet.set_versions(&id.name, versions);
         if let Some(host) = sync.principal.as_deref().and_then(proto::worker::host_of) {

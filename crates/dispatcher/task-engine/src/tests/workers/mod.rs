@@ -3,6 +3,7 @@
 mod ends;
 mod full_log;
 mod results;
+mod slots;
 mod suspects;
 
 use attempts::attempt_id;
