@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { it, type TestContext } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
 import type { Connection, Request } from "../dist/client/connection.js";
 import type { Transfers } from "../dist/client/transfers.js";
@@ -15,6 +15,8 @@ import { until } from "./support.js";
 interface Sync {
   /** The tasks in `holding` and in `ends`, and whether the request waits for work. */
   summary: [holding: string[], ends: string[], waits: boolean];
+  waitMs: number;
+  percents: number[];
   respond(fields?: { starts?: string[]; acknowledged?: string[] }): void;
   fail(): void;
 }
@@ -26,7 +28,12 @@ async function startSession(t: TestContext, ...tasks: string[]) {
   const syncs: Sync[] = [];
   const send = ({ body = "" }: Request): Promise<SyncResponse> =>
     new Promise((resolve, reject) => {
-      const sent = JSON.parse(body) as { holding: AttemptId[]; ends: End[]; wait_ms: number };
+      const sent = JSON.parse(body) as {
+        holding: AttemptId[];
+        ends: End[];
+        reports: { percent: number }[];
+        wait_ms: number;
+      };
       const start = { kind: "a.b", payload: "", token: "", retries_left: 0 };
       syncs.push({
         summary: [
@@ -34,6 +41,8 @@ async function startSession(t: TestContext, ...tasks: string[]) {
           sent.ends.map(({ attempt }) => attempt.task),
           sent.wait_ms > 0,
         ],
+        waitMs: sent.wait_ms,
+        percents: sent.reports.map(({ percent }) => percent),
         respond: ({ starts = [], acknowledged = [] } = {}) =>
           resolve({
             worker: "test",
@@ -101,6 +110,36 @@ it("postpones a request without ends only while all slots are occupied", async (
   syncs.shift()?.respond({ starts: ["i"] });
   assert.deepEqual(await elapse(5), []);
   assert.deepEqual(await elapse(50), [[[...tasks, "i"], [], true]]);
+});
+
+it("interrupts a long wait for new progress, and then waits briefly instead", async (t) => {
+  const { session, expectSync, waiting, syncs } = await startSession(t, "a");
+  let nowMs = performance.now();
+  t.mock.method(performance, "now", () => nowMs);
+  async function expectNoSync(): Promise<void> {
+    // Timers fire in order, so an interruption would precede the end of this one.
+    await sleep(50);
+    assert.deepEqual(syncs, []);
+  }
+  assert.equal(waiting.waitMs, 2000);
+  session.report("a.1", { percent: 1 });
+  const first = await expectSync(["a"], [], false);
+  assert.deepEqual(first.percents, [1]);
+  first.respond();
+
+  const brief = await expectSync(["a"], [], true);
+  assert.equal(brief.waitMs, 250);
+  for (let percent = 2; percent <= 100; percent++) session.report("a.1", { percent });
+  await expectNoSync();
+  nowMs += 1000;
+  brief.respond();
+  const last = await expectSync(["a"], [], true);
+  assert.deepEqual([last.percents, last.waitMs], [[100], 2000]);
+
+  // Neither of these changes what a reader sees.
+  session.report("a.1", { percent: 100 });
+  session.report("a.1", { checkpoint: "1" });
+  await expectNoSync();
 });
 
 it("reports a large batch in halves, which then alternate", async (t) => {

@@ -67,9 +67,10 @@ export class Ledger {
     this.#running.set(key, { attempt, report: {} });
   }
 
-  report(key: string, update: Report): void {
+  /** Returns true if the attempt's progress has changed. */
+  report(key: string, update: Report): boolean {
     const running = this.#running.get(key);
-    if (!running) return;
+    if (!running) return false;
     // Every report replaces the progress, so a checkpoint is sent together with the previous progress.
     const report =
       update.checkpoint === undefined
@@ -77,6 +78,7 @@ export class Ledger {
         : { ...running.report, ...update };
     this.#running.set(key, { attempt: running.attempt, report });
     this.#unreported.add(key);
+    return report.percent !== running.report.percent || report.message !== running.report.message;
   }
 
   setTransferring(key: string, isTransferring: boolean): void {

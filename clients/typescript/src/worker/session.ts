@@ -26,6 +26,12 @@ import { leaseClockMs } from "./system.js";
 import { Uploads } from "./uploads.js";
 
 const WAIT_MS_MAX = 2000;
+/** The wait while progress keeps changing. It bounds both the delay of reports and the rate of requests. */
+const PROGRESS_WAIT_MS = 250;
+/** The time after a change of progress for which requests use `PROGRESS_WAIT_MS`. */
+const PROGRESS_ACTIVE_MS = 2 * PROGRESS_WAIT_MS;
+/** The progress of an attempt that ends within this time does not interrupt a waiting request. */
+const PROGRESS_NOTICE_MS = 20;
 /** Quick handlers end within this time, so their ends share a request and need not interrupt a waiting one. */
 const LINGER_MS = 2;
 /** Without a free slot, a request cannot fetch work, so it can wait longer for the first end. */
@@ -83,6 +89,11 @@ export class Session implements PoolListener {
   #timer: NodeJS.Timeout | undefined;
   #endTimer: NodeJS.Timeout | undefined;
   #transferTimer: NodeJS.Timeout | undefined;
+  #progressTimer: NodeJS.Timeout | undefined;
+  /** The time of the latest change of progress, according to `performance.now`. */
+  #progressAt = -Infinity;
+  /** The time for which the latest request may wait. */
+  #waitMs = 0;
   #immediate: NodeJS.Immediate | undefined;
   #offered: Offer = { slots: 0, decisionSlots: undefined };
   #offeredVersions: Versions | undefined;
@@ -118,7 +129,10 @@ export class Session implements PoolListener {
   }
 
   report(key: string, report: Report): void {
-    this.#ledger.report(key, report);
+    if (!this.#ledger.report(key, report)) return;
+    this.#progressAt = performance.now();
+    if (this.#phase === "waiting" && this.#waitMs > PROGRESS_WAIT_MS)
+      this.#progressTimer ??= setTimeout(() => void this.#sync(false), PROGRESS_NOTICE_MS);
   }
 
   transfer(event: TransferEvent): void {
@@ -229,8 +243,9 @@ export class Session implements PoolListener {
     clearTimeout(this.#timer);
     clearTimeout(this.#endTimer);
     clearTimeout(this.#transferTimer);
+    clearTimeout(this.#progressTimer);
     clearImmediate(this.#immediate);
-    this.#timer = this.#endTimer = this.#transferTimer = this.#immediate = undefined;
+    this.#timer = this.#endTimer = this.#transferTimer = this.#progressTimer = this.#immediate = undefined;
   }
 
   #syncAfter(phase: "lingering" | "pausing", delayMs: number): void {
@@ -250,7 +265,10 @@ export class Session implements PoolListener {
     // An idle worker waits with its last ends, so that it can receive work while the leader stores them.
     const isIdle = !leaving && holding.length === 0 && statement.endsBytes <= WAITING_ENDS_BYTES_MAX;
     const waits = isConnected && (ends.length > 0 ? isIdle : mayWait && !(leaving && this.unfinished === 0));
-    const waitMs = waits ? Math.min(WAIT_MS_MAX, Math.floor(leaseMs / 5)) : 0;
+    const expectsProgress = holding.length > 0 && performance.now() - this.#progressAt < PROGRESS_ACTIVE_MS;
+    const waitMsMax = expectsProgress ? PROGRESS_WAIT_MS : WAIT_MS_MAX;
+    const waitMs = waits ? Math.min(waitMsMax, Math.floor(leaseMs / 5)) : 0;
+    this.#waitMs = waitMs;
     this.#phase = waits ? "waiting" : "requesting";
     this.#offered = this.#offer();
     this.#offeredVersions = this.#pool.versions;
