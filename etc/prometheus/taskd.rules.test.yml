@@ -422,6 +422,7 @@ tests:
         runbook: docs/guides/monitoring.md#taskdvipnostandby
 
 # shop.charge has no worker for 15 minutes, shop.mail has a backlog and a worker, and shop.later has neither.
+# shop.call is scaled to zero while its tasks wait for a rate.
 - interval: 1m
   input_series:
   - {series: 'taskd_worker_kind_queued{job="taskd",instance="n1",kind="shop.charge"}', values: '3x20'}
@@ -430,6 +431,10 @@ tests:
   - {series: 'taskd_worker_kind_workers{job="taskd",instance="n1",kind="shop.mail"}', values: '1x20'}
   - {series: 'taskd_worker_kind_queued{job="taskd",instance="n1",kind="shop.later"}', values: '0x20'}
   - {series: 'taskd_worker_kind_workers{job="taskd",instance="n1",kind="shop.later"}', values: '0x20'}
+  - {series: 'taskd_worker_kind_usable_slots{job="taskd",instance="n1",kind="shop.charge"}', values: '3x20'}
+  - {series: 'taskd_worker_kind_queued{job="taskd",instance="n1",kind="shop.call"}', values: '300x20'}
+  - {series: 'taskd_worker_kind_workers{job="taskd",instance="n1",kind="shop.call"}', values: '0x20'}
+  - {series: 'taskd_worker_kind_usable_slots{job="taskd",instance="n1",kind="shop.call"}', values: '0x20'}
   alert_rule_test:
   - {eval_time: 9m, alertname: TaskdNoWorkers, exp_alerts: []}
   - eval_time: 11m

@@ -125,6 +125,7 @@ groups:
     expr: >-
       max by (job, kind) (taskd_worker_kind_queued) > 0
       and max by (job, kind) (taskd_worker_kind_workers) == 0
+      unless max by (job, kind) (taskd_worker_kind_usable_slots) == 0
     for: 10m
     labels: {severity: warning}
     annotations:

@@ -57,6 +57,13 @@ impl Window {
         self.starts.get(self.starts.partition_point(|(_, total)| *total <= before)).map(|(at, _)| *at)
     }
 
+    /// Returns the number of starts after a time.
+    fn count_after(&self, at_ns: u64) -> u64 {
+        let last_before = self.starts.partition_point(|(at, _)| *at <= at_ns).checked_sub(1);
+        let before = last_before.and_then(|index| self.starts.get(index));
+        self.total().saturating_sub(before.map_or(self.expired, |(_, total)| *total))
+    }
+
     fn add(&mut self, at_ns: u64, count: u64, period_ns: u64) {
         self.period_ns = self.period_ns.max(period_ns);
         let total = self.total() + count;
@@ -130,6 +137,15 @@ impl Rates {
         };
         let until = Instant::from_nanos(until_ns.saturating_sub(OFFSET_NS));
         (until > now).then_some(Delay { until, has_too_many_keys })
+    }
+
+    /// Returns the number of tasks with this key and rate that may start now.
+    pub fn room(&self, account: Account, key: &str, rate: Rate, now: Instant) -> u64 {
+        if self.delay(account, key, rate, now).is_some() {
+            return 0;
+        }
+        let since_ns = time_ns(now, Duration::ZERO).saturating_sub(period_ns(rate));
+        u64::from(rate.count).saturating_sub(self.windows.get(key).map_or(0, |it| it.count_after(since_ns)))
     }
 
     /// Returns the limit under which a task has to wait in the queue, or `None` if it may start now. [`take_due`](Self::take_due)

@@ -8,7 +8,7 @@ use proto::NodeId;
 use proto::api::ApiError;
 use proto::task::TaskState;
 use proto::worker::{KindView, RelayView, WorkerList, WorkerState, WorkerView};
-use task_engine::{Explanation, Now};
+use task_engine::{Demand, Explanation, Now};
 use task_store::Task;
 
 use super::Core;
@@ -61,8 +61,11 @@ impl Core {
         }
         list.outboxes = self.outboxes.views(&self.engine, now);
         list.workflows = self.runs.started_workflows() as u64;
-        let kinds = kinds.into_iter().take(LISTED_MAX);
-        list.kinds = kinds.map(|(kind, view)| self.complete_kind(now, kind, view)).collect();
+        let usable_slots = self.demand(now).usable_slots(kinds.keys().copied().take(LISTED_MAX));
+        for (kind, mut view) in kinds.into_iter().take(LISTED_MAX) {
+            view.usable_slots = usable_slots.get(kind).copied();
+            list.kinds.push(self.complete_kind(now, kind, view));
+        }
         list.oldest_result_ms = self.db().oldest_result_ms().map(|at| now.wall_ms.saturating_sub(at));
         list
     }
@@ -70,6 +73,17 @@ impl Core {
     /// Removes the outboxes of this name that have no relay.
     pub(crate) fn remove_outbox(&mut self, now: Now, name: &str) -> Result<(), ApiError> {
         self.outboxes.remove(&mut self.engine.control(), now, name)
+    }
+
+    fn demand(&self, now: Now) -> Demand<'_> {
+        Demand {
+            now,
+            db: self.db(),
+            jobs: self.engine.jobs(),
+            fleet: self.engine.fleet(),
+            log_space: self.engine.log_space(),
+            conditions: self.engine.start_conditions(),
+        }
     }
 
     fn complete_kind(&self, now: Now, kind: &str, counts: KindView) -> KindView {

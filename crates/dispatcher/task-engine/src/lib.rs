@@ -134,6 +134,7 @@ pub use self::log_space::{LogSpace, LogState};
 pub use self::nominal::nominal_time;
 pub use self::settings::{OnFailure, Settings, ValueLimits};
 pub use self::start_conditions::StartConditions;
+pub use self::start_conditions::demand::Demand;
 pub use self::start_conditions::locks::lock_key;
 pub use self::unsuitable::why_unsuitable;
 pub use self::values::starts::need_of;

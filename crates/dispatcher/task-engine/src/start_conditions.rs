@@ -13,10 +13,12 @@
 //! | [`lock_order`] | Older tasks of other kinds that share a lock |
 //! | [`rates`] | Starts per period |
 //! | [`quotas`] | Waiting and running tasks per kind |
+//! | [`demand`] | The slots that all of them allow worker tasks to use |
 //!
 //! **Invariant:** no field of [`StartConditions`] is stored. A new leader acquires the locks of the open
 //! attempts and active runs again, and recounts the retained starts.
 
+pub(crate) mod demand;
 mod explanations;
 mod lock_order;
 pub(crate) mod locks;
@@ -34,6 +36,7 @@ use proto::AttemptId;
 use proto::task::Limit;
 use task_store::{Database, Task};
 
+use self::demand::Groups;
 use self::lock_order::LockOrder;
 use crate::job_catalog::JobCatalog;
 
@@ -45,6 +48,7 @@ pub struct StartConditions {
     /// The held locks of jobs and schedules that have been removed; see [`renames`].
     removed_keys: BTreeSet<String>,
     lock_order: LockOrder,
+    groups: Groups,
     rates: Rates,
     /// The kinds for whose quotas the steps of workflows wait. New submissions must not overtake them.
     reserved_quotas: BTreeSet<String>,
@@ -54,16 +58,19 @@ impl StartConditions {
     /// Records that a task has entered the queue.
     pub(crate) fn queued(&mut self, task: &Task) {
         self.lock_order.insert(task);
+        self.groups.insert(task);
     }
 
     /// Records that a task has left the queue without starting.
     pub(crate) fn dequeued(&mut self, task: &Task) {
+        self.groups.remove(task);
         self.lock_order.remove(task);
     }
 
     /// Records that a queued task has been assigned, and counts the start against its rate.
     pub(crate) fn assigned(&mut self, now: Now, task: &Task) {
         self.lock_order.remove(task);
+        self.groups.remove(task);
         self.count_start(now, task);
     }
 

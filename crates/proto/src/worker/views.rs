@@ -126,4 +126,8 @@ pub struct KindView {
     /// The author, reason and time of the pause, if the kind is paused.
     #[serde(default)]
     pub paused: Option<Annotation>,
+    /// The slots of the running tasks, and of the queued ones that could start now if there were enough workers.
+    /// Not set by releases before 0.7.0.
+    #[serde(default)]
+    pub usable_slots: Option<u64>,
 }

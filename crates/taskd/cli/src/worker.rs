@@ -52,6 +52,7 @@ fn describe(list: &WorkerList) -> String {
                 "DONE/MIN",
                 "FAILED/MIN",
                 "PAUSED",
+                "USABLE",
             ],
             &rows,
         ));
@@ -120,6 +121,7 @@ fn kind_row(kind: &KindView) -> (Tone, Vec<String>) {
         kind.succeeded_per_minute.map(|count| count.to_string()),
         kind.failed_per_minute.map(|count| count.to_string()),
         kind.paused.as_ref().map(|_| "yes".to_owned()),
+        kind.usable_slots.map(|slots| slots.to_string()),
     ];
     let cells = std::iter::once(kind.kind.clone()).chain(counts.map(|count| count.to_string()));
     let cells = cells.chain(optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))).collect();

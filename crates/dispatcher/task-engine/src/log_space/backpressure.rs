@@ -40,6 +40,11 @@ impl LogSpace {
         Some(Limit { key, max: 1 })
     }
 
+    /// Returns true if a queued task has to wait for space in the log.
+    pub(crate) fn is_held(&self, db: &Database, task: &Task) -> bool {
+        self.hold_of(db, task).is_some()
+    }
+
     /// Lifts all holds, so that the held tasks are checked again. Returns the keys under which they wait.
     #[must_use = "the keys must be released in the queue"]
     pub(crate) fn lift_holds(&mut self) -> BTreeSet<String> {

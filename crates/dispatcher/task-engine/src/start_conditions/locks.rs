@@ -81,18 +81,27 @@ impl StartConditions {
     /// has an open attempt.
     pub(super) fn overlap_lock(&self, db: &Database, jobs: &JobCatalog, task: &Task) -> Option<Limit> {
         let name = &task.spec.origin.as_deref().filter(|_| !is_fresh_trigger(task))?.schedule;
+        let own = if self.avoids_overlap(db, task) { self.held(lock_key(name)) } else { None };
+        own.or_else(|| self.renamed_schedule_lock(db, jobs, task))
+    }
+
+    /// Returns true if the task must not start while another run of its own schedule has an open attempt.
+    pub(super) fn avoids_overlap(&self, db: &Database, task: &Task) -> bool {
+        let Some(origin) = task.spec.origin.as_deref().filter(|_| !is_fresh_trigger(task)) else {
+            return false;
+        };
+        let name = &origin.schedule;
         let backfill_runs = || {
             let key = lock_key(name);
             self.holders(&key).any(|it| db.get(it.task).is_some_and(Task::is_backfill))
         };
-        let forbids = |it: &&Schedule| match it.spec.overlap {
+        let forbids = |it: &Schedule| match it.spec.overlap {
             Overlap::Allow => false,
             Overlap::Forbid => !is_reboot(&it.spec),
             // A tick does not replace the run of a backfill, so the two wait for each other.
             Overlap::Replace => task.is_backfill() || backfill_runs(),
         };
-        let own = db.schedule(name).filter(forbids).and_then(|_| self.held(lock_key(name)));
-        own.or_else(|| self.renamed_schedule_lock(db, jobs, task))
+        db.schedule(name).is_some_and(forbids)
     }
 
     /// Returns the first lock or limit that keeps a queued run from starting.

@@ -23,6 +23,8 @@ pub struct Backlog {
     pub queued: u64,
     /// Tasks that are assigned to a worker.
     pub running: u64,
+    /// The slots that the running tasks occupy.
+    pub running_slots: u64,
     /// Tasks that are waiting for their start time or a dependency.
     pub deferred: u64,
 }
@@ -66,6 +68,11 @@ impl WorkerTasks {
         let counts = |state: &TaskState| {
             task.run.is_none() || !matches!(state, TaskState::Running | TaskState::Cancelling)
         };
+        let slots = |state: Option<TaskState>| match state.filter(counts) {
+            Some(TaskState::Running | TaskState::Cancelling) => u64::from(task.slots()),
+            _ => 0,
+        };
+        backlog.running_slots = (backlog.running_slots + slots(to)).saturating_sub(slots(from));
         if let Some(count) = from.filter(counts).and_then(|state| backlog.counter(state)) {
             *count = count.saturating_sub(1);
         }

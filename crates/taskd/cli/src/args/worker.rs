@@ -25,8 +25,9 @@ QUEUED counts the tasks that are ready to start or waiting for a retry. DEFERRED
 counts those that are waiting for their start time or a dependency. A worker
 shares its slots among its kinds. OLDEST is the age of the oldest queued task.
 DONE/MIN counts the tasks that succeeded in the last minute, and FAILED/MIN the
-attempts that failed. DECISIONS shows the additional slots that a worker has for
-the decisions of workflows, if any worker has them.
+attempts that failed. USABLE counts the slots of the tasks that are running, or
+could start now with enough workers. DECISIONS shows the additional slots that a
+worker has for the decisions of workflows, if any worker has them.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"workers\": [WORKER…], \"total\", \"kinds\": [KIND…], \"oldest_result_ms\": age
@@ -38,7 +39,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
            \"decision_slots\" and \"decision_slots_used\"}
   KIND    {\"kind\", \"workers\", \"slots\", \"queued\", \"running\", \"deferred\",
            \"oldest_ms\", \"succeeded_per_minute\", \"failed_per_minute\",
-           \"paused\": {\"by\", \"reason\", \"at_ms\"} or null}
+           \"paused\": {\"by\", \"reason\", \"at_ms\"} or null, \"usable_slots\"}
   OUTBOX  {\"name\", \"lag_ms\" and \"invalid\": null if unknown, \"last_seen_ms\",
            \"stalled\": the reason or null}")]
     List,

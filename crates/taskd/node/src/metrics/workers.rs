@@ -35,6 +35,11 @@ pub(super) fn gauges(list: &WorkerList) -> Vec<Gauge> {
         ),
         by_kind("worker_kind_running", "Number of running worker tasks", |kind| kind.running),
         by_kind(
+            "worker_kind_usable_slots",
+            "Number of slots of the worker tasks that are running, or could start now with enough workers",
+            |kind| kind.usable_slots.unwrap_or(0),
+        ),
+        by_kind(
             "worker_kind_oldest_seconds",
             "Age of the oldest worker task that is ready to start or waiting for a retry",
             |kind| kind.oldest_ms.unwrap_or(0) / 1_000,
@@ -88,6 +93,7 @@ fn bounded(kinds: &[KindView]) -> Vec<KindView> {
         slots: sum.slots + kind.slots,
         queued: sum.queued + kind.queued,
         running: sum.running + kind.running,
+        usable_slots: sum.usable_slots.zip(kind.usable_slots).map(|(sum, slots)| sum + slots),
         oldest_ms: sum.oldest_ms.max(kind.oldest_ms),
         paused: sum.paused.or(kind.paused),
         ..sum
@@ -111,7 +117,12 @@ mod tests {
 
     #[test]
     fn the_kinds_with_the_fewest_tasks_share_one_label() {
-        let kind = |kind: String, queued| KindView { kind, queued, ..KindView::default() };
+        let kind = |kind: String, queued| KindView {
+            kind,
+            queued,
+            usable_slots: Some(queued),
+            ..KindView::default()
+        };
         let mut kinds: Vec<_> = (1..=502).map(|queued| kind(format!("k{queued}"), queued)).collect();
         kinds.push(kind(OTHER.to_owned(), 1_000));
         let kinds = bounded(&kinds);

@@ -135,6 +135,8 @@ async fn an_attempt_survives_a_leader_change_and_its_result_reaches_a_waiter() {
     let id = follower.submit(charge()).await;
     let metrics = Caller(&http[usize::from(leader == "n2")], None).get("/metrics").await.body;
     assert!(metrics.contains("taskd_worker_kind_queued{kind=\"shop.charge\"} 1"), "{metrics}");
+    assert!(metrics.contains("taskd_worker_kind_usable_slots{kind=\"shop.charge\"} 1"), "{metrics}");
+    assert_eq!(follower.get("/v1/workers").await.json()["kinds"][0]["usable_slots"], 1);
     let (finished, ()) = tokio::join!(follower.wait(&id), async {
         let start = worker.next().await;
         assert_eq!((&start["attempt"]["task"], &start["payload"]), (&json!(id), &json!("[7]")));

@@ -10,6 +10,7 @@ mod incidents;
 mod outboxes;
 mod results;
 mod run_now;
+mod usable_slots;
 mod workflows;
 
 use attempts::attempt_id;

@@ -1,0 +1,168 @@
+//! The queued worker tasks, grouped by their kind, their conditions and their slots.
+//!
+//! A group is identified by the hashes of its conditions, of which those that many tasks usually share come
+//! first. Groups with the same leading conditions are therefore adjacent, and can be skipped together.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+use ordered::OrderByKey as _;
+use proto::task::Rate;
+use task_store::Task;
+
+use crate::start_conditions::locks::lock_key;
+use crate::start_conditions::unique::unique_lock_key;
+
+/// A condition for the start of a task. It depends only on fields that do not change while the task waits.
+#[derive(Debug)]
+pub(super) enum Condition<'a> {
+    Rate {
+        key: &'a str,
+        rate: Rate,
+    },
+    /// A declared lock or limit, or the lock of a unique key.
+    Limit {
+        key: Cow<'a, str>,
+        max: u32,
+    },
+    /// The lock of a schedule. The schedule's current policy determines whether the task waits for it.
+    Overlap {
+        key: String,
+        is_backfill: bool,
+        /// The order of a triggered task, which is exempt depending on its own attempts.
+        trigger: Option<u64>,
+    },
+}
+
+impl Condition<'_> {
+    fn digest(&self) -> u64 {
+        match self {
+            Self::Rate { key, rate } => digest((0_u8, key, rate.count, rate.period_ms)),
+            Self::Limit { key, max } => digest((1_u8, key, max)),
+            Self::Overlap { key, is_backfill, trigger } => digest((2_u8, key, is_backfill, trigger)),
+        }
+    }
+}
+
+/// Returns the conditions of a task: its rate, its limits from the widest on, its schedule and its unique key.
+pub(super) fn conditions_of(task: &Task) -> Vec<Condition<'_>> {
+    let rate = task.rate().map(|(key, rate)| Condition::Rate { key, rate });
+    let mut limits: Vec<_> = task.spec.rules().limits.iter().collect();
+    limits.order_by_key(|limit| Reverse(limit.max));
+    let limits = limits.into_iter().map(|it| Condition::Limit { key: it.key.as_str().into(), max: it.max });
+    let overlap = task.spec.origin.as_deref().map(|origin| Condition::Overlap {
+        key: lock_key(&origin.schedule),
+        is_backfill: origin.backfill,
+        trigger: origin.triggered.then(|| task.order()),
+    });
+    let unique = unique_lock_key(task).map(|key| Condition::Limit { key: key.into(), max: 1 });
+    rate.into_iter().chain(limits).chain(overlap).chain(unique).collect()
+}
+
+fn digest(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
+}
+
+#[derive(Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey {
+    /// The digests of [`conditions_of`].
+    conditions: Box<[u64]>,
+    slots: u32,
+}
+
+impl GroupKey {
+    fn of(task: &Task) -> Self {
+        Self { conditions: conditions_of(task).iter().map(Condition::digest).collect(), slots: task.slots() }
+    }
+}
+
+/// Queued tasks of one kind that have the same conditions and slots.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Group<'a> {
+    key: &'a GroupKey,
+    /// The number of tasks.
+    pub(super) tasks: u64,
+}
+
+/// The groups of one kind.
+#[derive(Debug, Default)]
+pub(super) struct KindGroups {
+    sizes: BTreeMap<GroupKey, u64>,
+    /// The digest of each task's group, and the task's position in the order of submission.
+    members: BTreeSet<(u64, u64)>,
+}
+
+impl KindGroups {
+    pub(super) fn len(&self) -> usize {
+        self.sizes.len()
+    }
+
+    pub(super) fn first(&self) -> Option<Group<'_>> {
+        self.seek(Unbounded)
+    }
+
+    pub(super) fn after(&self, group: Group<'_>) -> Option<Group<'_>> {
+        self.seek(Excluded(group.key))
+    }
+
+    /// Returns the next group whose conditions up to and including `index` differ from those of `group`.
+    pub(super) fn after_all_with(&self, group: Group<'_>, index: usize) -> Option<Group<'_>> {
+        let leading = group.key.conditions.iter().copied().take(index + 1);
+        self.seek(Included(&GroupKey { conditions: leading.chain([u64::MAX]).collect(), slots: u32::MAX }))
+    }
+
+    /// Returns the position of a group's oldest task in the order of submission.
+    pub(super) fn oldest(&self, group: Group<'_>) -> Option<u64> {
+        self.members.range((digest(group.key), 0)..).next().map(|(_, order)| *order)
+    }
+
+    fn seek(&self, from: Bound<&GroupKey>) -> Option<Group<'_>> {
+        self.sizes.range((from, Unbounded)).next().map(|(key, tasks)| Group { key, tasks: *tasks })
+    }
+}
+
+/// The groups of the kinds that have queued worker tasks.
+#[derive(Debug, Default)]
+pub(crate) struct Groups(BTreeMap<String, KindGroups>);
+
+impl Groups {
+    /// Adds a worker task, unless it is present.
+    pub(crate) fn insert(&mut self, task: &Task) {
+        if !task.is_for_worker() {
+            return;
+        }
+        let groups = match self.0.get_mut(&task.spec.kind) {
+            Some(groups) => groups,
+            None => self.0.entry(task.spec.kind.clone()).or_default(),
+        };
+        let key = GroupKey::of(task);
+        if groups.members.insert((digest(&key), task.order())) {
+            *groups.sizes.entry(key).or_default() += 1;
+        }
+    }
+
+    /// Removes a task, if it is present.
+    pub(crate) fn remove(&mut self, task: &Task) {
+        let Some(groups) = self.0.get_mut(&task.spec.kind) else { return };
+        let key = GroupKey::of(task);
+        if groups.members.remove(&(digest(&key), task.order()))
+            && let Entry::Occupied(mut size) = groups.sizes.entry(key)
+        {
+            *size.get_mut() -= 1;
+            if *size.get() == 0 {
+                size.remove();
+            }
+        }
+        if groups.members.is_empty() {
+            self.0.remove(&task.spec.kind);
+        }
+    }
+
+    pub(super) fn of_kind(&self, kind: &str) -> Option<&KindGroups> {
+        self.0.get(kind)
+    }
+}
