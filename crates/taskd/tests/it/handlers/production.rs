@@ -1,11 +1,12 @@
-//! Batches, trace context and the health of a worker.
+//! Batches, slots, trace context and the health of a worker.
 
+use harness::until;
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submitted};
 use serde::{Deserialize, Serialize};
-use taskd::worker::{Client, Context, ErrorKind, Failure, Kind, Task, Worker};
+use taskd::worker::{Client, Context, ErrorKind, Failure, Kind, Task, TaskState, Worker};
 use tokio::task::JoinSet;
 
-use super::{Double, double, fake_node, soon, start};
+use super::{Double, Resume, SOON, double, fake_node, resume, soon, start};
 
 /// Returns its trace context.
 #[derive(Serialize, Deserialize)]
@@ -60,6 +61,23 @@ async fn a_batch_with_keys_can_be_repeated_after_a_partial_failure() {
         client.enqueue_batch(&requests, |request, task| keyed(request, task).priority(1)).await.unwrap();
     assert_eq!(tasks[0].id(), first.unwrap().id());
     assert_eq!(soon(tasks[1].result()).await.unwrap(), 1_000);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_fifo_task_with_all_slots_runs_before_the_next_and_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, client) = start(dir.path(), |node| node).await;
+    let large = client.enqueue_with(&Resume, |task| task.slots(3).fifo(true)).await.unwrap();
+    let small = client.enqueue_with(&Double { value: 1 }, |task| task.fifo(true)).await.unwrap();
+    let worker = Worker::new(client.clone()).concurrency(3).handler(resume).handler(double);
+    let worker = worker.start().await.unwrap();
+    until("the progress", SOON, async || large.status().await.unwrap().progress).await;
+    assert_eq!(small.status().await.unwrap().state, TaskState::Queued);
+
+    large.cancel().await.unwrap();
+    assert_eq!(soon(small.result()).await.unwrap(), 2);
+    worker.drain().stop().await.into_result().unwrap();
     node.stop().await;
 }
 
