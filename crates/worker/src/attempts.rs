@@ -29,7 +29,7 @@ use proto::worker::{
 use proto::{AttemptId, TaskId};
 
 use self::ended::{Ended, declined_end, failed_end, plain_end, unavailable_end};
-pub(crate) use self::running::lease_margin;
+pub(crate) use self::running::{REPORT_INTERVAL, lease_margin};
 use self::running::{Lease, Limits, Mark, Running, Upload, UploadLease};
 use crate::budget::{Budget, REPORT_BYTES_MAX, end_bytes};
 use crate::context::Shared;
@@ -206,6 +206,12 @@ impl Attempts {
     pub(crate) fn enforce_limits(&mut self, now: Instant) {
         self.running.values_mut().for_each(|running| running.enforce_limits(&self.lease, now));
         self.counts.stuck = self.running.values().filter(|running| running.is_stuck(now)).count();
+    }
+
+    /// Returns the time at which [`Self::enforce_limits`] last found a new report of a running attempt.
+    pub(crate) fn reported_at(&self) -> Option<Instant> {
+        let marks = self.running.values().map(|running| running.progressed);
+        marks.filter(|mark| mark.count > 0).map(|mark| mark.at).max()
     }
 
     /// Stops all attempts, so that their tasks run elsewhere without using up a retry.

@@ -190,7 +190,7 @@ impl Context {
         self.shared.expiry.lock().since(self.shared.clock.now())
     }
 
-    /// Reports a percentage and a line of up to 256 bytes. The latest report is sent about once a second.
+    /// Reports a percentage and a line of up to 256 bytes. Up to four reports a second are sent.
     pub fn progress(&self, percent: impl Into<Option<u8>>, message: impl AsRef<str>) {
         let progress = Progress::new(percent.into(), Some(message.as_ref()));
         let mut reports = self.shared.reports.lock();

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use proto::worker::{ENTRIES_MAX, SyncRequest, SyncResponse};
 use tokio::sync::watch;
 
-use crate::attempts::{Attempts, lease_margin};
+use crate::attempts::{Attempts, REPORT_INTERVAL, lease_margin};
 use crate::budget::{Budget, request_bytes};
 use crate::error::Error;
 use crate::handler::Handlers;
@@ -21,8 +21,11 @@ use crate::output::Outbox;
 
 /// The interval at which the limits of running attempts are checked.
 const TICK: Duration = Duration::from_millis(50);
-/// The longest wait for work. It determines how often progress is sent.
+/// The longest wait for work.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The time after a report for which requests wait only for [`REPORT_INTERVAL`], so that further reports
+/// need not replace them.
+const REPORTING: Duration = REPORT_INTERVAL.saturating_mul(2);
 /// The longest time for a response, in addition to the wait, unless the request exceeds the [`Budget`].
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The time for which the next request waits for new attempts, so that short ones share it.
@@ -82,6 +85,8 @@ impl Options {
             slots: self.slots,
             references: true,
             single_process: true,
+            // This SDK declares no schedules, so its workers must not prevent the pause of one.
+            app: Some(Box::default()),
             ..SyncRequest::default()
         }
     }
@@ -135,6 +140,8 @@ pub(crate) struct Driver {
     /// The number of running attempts at which the next request need not [linger](LINGER) any longer.
     lingers_above: Option<usize>,
     tick_at: Instant,
+    /// The time of the latest report of a running attempt, as of the latest tick.
+    reported_at: Option<Instant>,
     /// True if the latest request has failed.
     has_failed: bool,
     /// True if the next request only renews the lease, because a large one has used up much of it.
@@ -171,6 +178,7 @@ impl Driver {
             send_at: Instant::default(),
             lingers_above: None,
             tick_at: Instant::default(),
+            reported_at: None,
             has_failed: false,
             sends_minimal: false,
             budget: Budget::default(),
@@ -248,6 +256,7 @@ impl Driver {
             self.attempts.release_all(now, drop_at.since(now));
         }
         self.attempts.enforce_limits(now);
+        self.reported_at = self.attempts.reported_at();
     }
 
     fn is_leaving(&self) -> bool {
@@ -261,8 +270,11 @@ impl Driver {
                     || self.lingers_above.is_some_and(|count| self.attempts.running() <= count)
             }
             Some(pending) => {
+                let delays_report = pending.wait > REPORT_INTERVAL && self.reported_at > Some(pending.sent);
                 pending.waits
-                    && (self.attempts.unacknowledged() > pending.ends || self.is_leaving() != pending.leaving)
+                    && (self.attempts.unacknowledged() > pending.ends
+                        || self.is_leaving() != pending.leaving
+                        || delays_report)
             }
         }
     }
@@ -286,7 +298,9 @@ impl Driver {
             && request.reports.len() < ENTRIES_MAX
             && leaving == self.has_left;
         let waits = !self.has_failed && !self.sends_minimal && (is_idle || is_current);
-        let wait = if waits { WAIT_MAX.min(self.lease / 10) } else { Duration::ZERO };
+        let is_reporting = !is_idle && self.reported_at.is_some_and(|at| now < at + REPORTING);
+        let wait_max = if is_reporting { REPORT_INTERVAL } else { WAIT_MAX };
+        let wait = if waits { wait_max.min(self.lease / 10) } else { Duration::ZERO };
         request.wait_ms = proto::millis(wait);
         let bytes = request_bytes(&request);
         let mut timeout = self.budget.timeout(bytes, self.usual_timeout());

@@ -3,6 +3,7 @@
 mod children;
 mod monitor;
 mod output;
+mod progress;
 mod storage;
 mod test_client;
 mod values;
@@ -68,6 +69,7 @@ impl Leader {
         handlers.add(values::measure);
         handlers.add(output::talk);
         handlers.add(children::parent);
+        handlers.add(progress::count);
         let monitor = Monitor::default();
         let clock = BootClock::shared();
         let executor = executor::Executor::start(Arc::clone(&clock), Box::new(|_| {})).unwrap();

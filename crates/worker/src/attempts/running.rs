@@ -15,7 +15,7 @@ use crate::context::Shared;
 const LEASE_GRACE_MAX: Duration = Duration::from_secs(2);
 
 /// The shortest interval between two reports of an attempt.
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The time after the grace period from which a handler that has not stopped is a problem.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
