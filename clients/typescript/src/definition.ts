@@ -25,6 +25,8 @@ export const ATTEMPT_OPTIONS = [
   "onLost",
   "rate",
   "rateKey",
+  "fifo",
+  "slots",
 ] as const;
 
 /** The options of `app.workflow`. `timeout` limits the whole workflow. */

@@ -26,6 +26,10 @@ export interface TaskOptions<A extends unknown[] = unknown[]> {
   warnAfter?: Duration | undefined;
   /** From -100 to 100; higher priorities run first. */
   priority?: number | undefined;
+  /** Starts the task in submission order among the `fifo` tasks of all kinds, instead of taking turns. */
+  fifo?: boolean | undefined;
+  /** The number of its worker's slots that the task occupies. The default is 1. */
+  slots?: number | undefined;
   /** The minimum delay between submission and start. */
   delay?: Duration | undefined;
   /** The maximum random delay before the start, in addition to any other delay. */
@@ -58,6 +62,9 @@ export interface TaskOptions<A extends unknown[] = unknown[]> {
   traceparent?: string | undefined;
 }
 
+/** The cluster's limit on the slots of a task. */
+export const TASK_SLOTS_MAX = 100_000;
+
 type Convert = (value: unknown, name: string) => unknown;
 
 function expect(isValid: boolean, name: string, expected: string): void {
@@ -68,6 +75,16 @@ const duration: Convert = (value, name) => `${milliseconds(value as Duration, na
 const integer: Convert = (value, name) => {
   expect(Number.isSafeInteger(value), name, "an integer");
   return value;
+};
+const slots: Convert = (value, name) => {
+  const count = integer(value, name) as number;
+  expect(count >= 1 && count <= TASK_SLOTS_MAX, name, `from 1 to ${TASK_SLOTS_MAX}`);
+  return count;
+};
+const flag: Convert = (value, name) => {
+  expect(typeof value === "boolean", name, "a boolean");
+  // An older node would reject the field even with its default value.
+  return value || undefined;
 };
 const text: Convert = (value, name) => {
   expect(typeof value === "string" && !/\p{Surrogate}/u.test(value), name, "a string of valid Unicode");
@@ -101,6 +118,8 @@ const OPTIONS: Record<keyof TaskOptions, [field: string, convert: Convert, compu
   disconnectTolerance: ["disconnect_tolerance", duration],
   warnAfter: ["warn_after", duration],
   priority: ["priority", integer],
+  fifo: ["fifo", flag],
+  slots: ["slots", slots],
   delay: ["delay", duration],
   jitter: ["jitter", duration],
   at: ["at", time],

@@ -12,9 +12,14 @@ import { after, before, describe, it } from "node:test";
 import { App, RequestError } from "taskd-worker";
 
 import { checkChainCancellation, checkReminder, itRunsTasks } from "./shared.js";
-import { add, app, crunch, echo, strayRejection, wait } from "./shop.js";
+import { add, app, crunch, echo, heavier, heavy, strayRejection, wait } from "./shop.js";
 import { app as subApp, convert, die, repeat } from "./subprocesses.js";
 import { pathOf, Program, taskdWorker, temporaryDirectory, until, withGrowingLimit } from "./support.js";
+
+interface Rules {
+  placing: { slots: number };
+  fifo?: true;
+}
 
 function isRunning(pid: string): boolean {
   try {
@@ -56,6 +61,18 @@ describe("a worker with a development node", { timeout: 500_000 }, () => {
       return ((await json(response)) as { spec?: Record<string, unknown> }).spec;
     });
     assert.deepEqual([spec.cron, spec.zone, spec.overlap], ["30 3 * * *", "Europe/Berlin", "forbid"]);
+  });
+
+  it("sets slots and fifo in a definition, a call and a step", async () => {
+    const tasks = [heavy, heavy.using({ slots: 32, fifo: false }), heavier];
+    const options = [];
+    for (const task of tasks) {
+      const path = `/v1/tasks/${await (await task.submit()).result()}`;
+      const [response] = await once(request({ socketPath, path }).end(), "response");
+      const { rules } = ((await json(response)) as { spec: { rules: Rules } }).spec;
+      options.push(`${rules.placing.slots} ${rules.fifo ?? false}`);
+    }
+    assert.deepEqual(options, ["2 true", "32 false", "3 true"]);
   });
 
   it("shows progress, times out a wait and cancels, while another handler blocks the event loop", async () => {

@@ -185,6 +185,15 @@ it("rejects mistakes both at compile time and at run time", async () => {
   add.step("1", 2);
   assert.throws(() => add.using({ timeout: "5" }), /timeout: invalid duration "5"/);
   assert.throws(() => add.using({ lock: (a) => `n-${a}` }).pipe(1), /cannot depend on the piped argument/);
+  for (const slots of [0, 100_001])
+    assert.throws(() => add.using({ slots }), /slots must be from 1 to 100000/);
+  assert.throws(() => add.using({ slots: 1.5 }), /slots must be an integer/);
+  // @ts-expect-error A string is not a boolean.
+  assert.throws(() => add.using({ fifo: "yes" }), /fifo must be a boolean/);
+  // @ts-expect-error A workflow occupies no slots.
+  assert.throws(() => app.workflow("bad", { slots: 2 }, () => 0), /cannot have the option slots/);
+  // @ts-expect-error A workflow is not queued for a worker.
+  assert.throws(() => app.workflow("bad", { fifo: true }, () => 0), /cannot have the option fifo/);
   assert.throws(() => app.task("add", () => 0), /already defined/);
   await assert.rejects(add.pipe(1).submit(), /needs a previous step/);
 });

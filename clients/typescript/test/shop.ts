@@ -88,4 +88,7 @@ export const poll = app.task("poll", { retries: 1 }, (snoozes: number) => {
   return context().retriesLeft;
 });
 
+export const heavy = app.task("heavy", { slots: 2, fifo: true }, () => context().id);
+export const heavier = app.workflow("heavier", (flow) => flow.run("heavy", heavy.using({ slots: 3 }).step()));
+
 app.schedule("nightly", "30 3 * * *", add.step(1, 2), { tz: "Europe/Berlin", overlap: "forbid" });

@@ -2,7 +2,7 @@
 // commit, so `add` applies them first. `tests/workers/admission.json` compares them with the daemon.
 
 import { shorten } from "../json.js";
-import { optionOf } from "../options.js";
+import { optionOf, TASK_SLOTS_MAX } from "../options.js";
 import type { TaskDocument } from "../protocol.js";
 
 /** A task with the remaining fields that have rules. */
@@ -30,6 +30,7 @@ const DELAY: Range = [0, TEN_YEARS_MS, "at most 10 years"];
 const RANGES: Record<string, Range> = {
   priority: [-100, 100, "from -100 to 100"],
   retries: [0, 1000, "from 0 to 1000"],
+  slots: [1, TASK_SLOTS_MAX, `from 1 to ${TASK_SLOTS_MAX}`],
   run_timeout: POSITIVE,
   queue_timeout: POSITIVE,
   progress_timeout: POSITIVE,
