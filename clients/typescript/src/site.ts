@@ -31,6 +31,10 @@ export class Site {
   /** The name and the hash of the evaluated code. */
   readonly #script: string;
   readonly #position: string;
+  /** True if Node.js has loaded the code as an ES module, which it evaluates only once. */
+  readonly #isNative: boolean;
+  /** True if a bundler has started the module in this turn, and the module has not awaited anything. */
+  readonly #isStarting: boolean;
   readonly #turn: object;
   readonly #timeMs = Date.now();
 
@@ -38,12 +42,15 @@ export class Site {
   constructor(callee: Callee) {
     const calls = captureCallSites(callee).filter((call) => !call.isAsync() && call.getLineNumber());
     // The direct caller can be a helper that several modules share.
-    const call = calls.find(isModuleBody) ?? calls[0];
-    const name = call?.getScriptNameOrSourceURL() ?? "";
+    const body = calls.findIndex((call, index) => isModuleBody(call, calls[index + 1]));
+    const [call, loader] = body < 0 ? [calls[0]] : calls.slice(body);
+    const name = call?.getScriptNameOrSourceURL?.() ?? "";
     this.#file = call && sourceFileOf(name, call);
     // Only V8 has the hash.
     this.#script = `${name} ${call?.getScriptHash?.()}`;
     this.#position = `${call?.getLineNumber()}:${call?.getColumnNumber()}`;
+    this.#isNative = name.startsWith("file:") && !call?.isEval();
+    this.#isStarting = loader !== undefined && !loader.getFileName()?.startsWith("node:");
     if (!currentTurn) void Promise.resolve().then(() => (currentTurn = undefined));
     this.#turn = currentTurn ??= {};
   }
@@ -54,10 +61,11 @@ export class Site {
     throw new Error(earlier.#file ? `${message} in ${earlier.#file}` : message);
   }
 
-  /** Returns true if this site is certainly in another version of the module that has `earlier`. */
+  /** Returns true if this site is certainly in a later evaluation of the module that has `earlier`. */
   supersedes(earlier: Site): boolean {
     const isSameFile = this.#file !== undefined && this.#file === earlier.#file;
-    return !isWorker() && isSameFile && this.#script !== earlier.#script;
+    const isRestarted = this.#isStarting && this.#turn !== earlier.#turn;
+    return !isWorker() && isSameFile && (this.#script !== earlier.#script || isRestarted);
   }
 
   #mayReload(earlier: Site): boolean {
@@ -65,9 +73,8 @@ export class Site {
     if (this.supersedes(earlier) || earlier.#isEdited()) return true;
     if (this.#turn === earlier.#turn) return false;
     if (this.#file === undefined || earlier.#file === undefined) return true;
-    // A module is evaluated again when one of its imports has changed, but Node.js evaluates a URL only once.
-    const isSameStatement = this.#script === earlier.#script && this.#position === earlier.#position;
-    return isSameStatement && !this.#script.startsWith("file:");
+    // An unchanged module is evaluated again when one of its imports has changed.
+    return !this.#isNative && this.#script === earlier.#script && this.#position === earlier.#position;
   }
 
   #isEdited(): boolean {
@@ -102,10 +109,10 @@ function isWorker(): boolean {
   return IS_WORKER in globalThis;
 }
 
-function isModuleBody(call: NodeJS.CallSite): boolean {
-  const name = call.getFunctionName();
+function isModuleBody(call: NodeJS.CallSite, caller: NodeJS.CallSite | undefined): boolean {
   // Turbopack wraps each module in a function. Other loaders evaluate it as a script of its own.
-  if (name === "module evaluation" || name === "__TURBOPACK__module__evaluation__") return true;
+  if (caller?.getFileName()?.endsWith("[turbopack]_runtime.js")) return true;
+  const name = call.getFunctionName();
   const isWholeScript = call.getEnclosingLineNumber?.() === 1 && call.getEnclosingColumnNumber() === 1;
   return isWholeScript && (!name || name === "eval");
 }

@@ -66,13 +66,14 @@ for (const [loader, evaluate] of Object.entries(LOADERS)) {
     assert.equal(await run(), "second");
   });
 
-  it(`replaces the hooks of an edited module with ${loader}`, async (t) => {
+  it(`replaces the hooks of a reloaded module with ${loader}`, async (t) => {
     const { load, run, log } = project(t, evaluate);
     const hooks = (text: string): string => `for (const number of [1, 2])
       shop.aroundTask((_, run) => (log.push("${text}" + number), run()));`;
     await load("mail", `define("mail", () => {}); ${hooks("kept")}`);
     await load("hooks", hooks("old"));
     await load("hooks", hooks("new"));
+    await load("hooks");
     await run();
     assert.deepEqual(log, ["kept1", "kept2", "new1", "new2"]);
   });
@@ -101,7 +102,10 @@ for (const [loader, evaluate] of Object.entries(LOADERS)) {
 
 it("rejects a duplicate after a top-level await", async (t) => {
   const { load } = project(t, LOADERS["ES modules"]);
-  await assert.rejects(load("loop", 'for (const n of [1, 2]) await define("n", () => n);'), /already defined/);
+  await assert.rejects(
+    load("loop", 'for (const n of [1, 2]) await define("n", () => n);'),
+    /already defined/,
+  );
 });
 
 it("rejects even a reloaded task in a worker", async (t) => {

@@ -173,6 +173,8 @@ pub(super) const SUITES: &[Suite] = &[
         "The manual's jobs with cleanups, failing before and after each command"),
     suite("frameworks", 5, 120, Production, "test --workers --long test_frameworks.py",
         "Flask, Django, FastAPI and NestJS through a PostgreSQL restart and a rolling deployment"),
+    suite("hot-reload", 3, 150, Production, "test --workers --long test_hot_reload.py",
+        "Edits under the development servers of Next.js and Vite, and builds of Next.js"),
     suite("celery", 25, 100, Production, "test --workers --long test_celery_upstream.py",
         "Celery's integration tests on Redis and on taskd, and a Celery application under faults"),
     suite("celery-packages", 2, 60, Production, "test --workers --long test_celery_packages.py",

@@ -79,6 +79,10 @@ pub(super) fn for_long_tests(workspace: &Workspace, args: &[String]) -> Result<V
         let nest = install::npm_project(workspace, "tests/workers/frameworks/nest", "nest")?;
         variables.insert("TASKD_NEST", nest.into());
     }
+    if is_selected("test_hot_reload.py") {
+        let bundlers = install::npm_project(workspace, "tests/workers/frameworks/bundlers", "bundlers")?;
+        variables.insert("TASKD_BUNDLERS", bundlers.into());
+    }
     if is_selected("test_outbox_libraries.py") {
         let libraries = install::npm_project(workspace, "tests/workers/libraries", "libraries")?;
         variables.insert("TASKD_LIBRARIES", libraries.into());
