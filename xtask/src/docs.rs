@@ -4,6 +4,7 @@
 mod guarantees;
 mod history;
 mod links;
+mod packages;
 
 use std::path::Path;
 
