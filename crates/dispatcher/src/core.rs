@@ -149,6 +149,7 @@ impl Core {
         self.schedules.retry_backfills();
         self.engine.tick(now);
         self.schedules.scan_schedules(&self.engine, now);
+        self.schedules.scan_declarations(&self.engine, now);
         self.scan_queue(now);
         self.notices.report_deadlines(&mut self.engine.control(), now);
         if purges {

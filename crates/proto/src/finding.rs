@@ -94,4 +94,7 @@ pub struct StalledWork {
     /// the kinds that have suspended workflows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub worker_problems: Vec<Finding>,
+    /// The first few schedules that their applications no longer declare. They do not affect the cluster's health.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub undeclared_schedules: Vec<Finding>,
 }

@@ -269,6 +269,10 @@ pub struct ScheduleView {
     /// A sentence describing a run that is due and waits for a free slot, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
+    /// A sentence that is set if the schedule's application no longer declares it. If the schedule is also
+    /// paused, this is the reason, and declaring it again resumes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undeclared: Option<String>,
     /// The version of the IANA time zone database that the leader uses to compute ticks, such as `2026f`.
     #[serde(default)]
     pub zone_data: Option<String>,

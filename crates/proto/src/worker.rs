@@ -138,6 +138,27 @@ pub struct SyncRequest {
     /// then identifies the task that crashes it. Releases before 0.7.0 ignore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub single_process: bool,
+    /// The application that the worker has loaded. Without it, the worker may declare any schedule, so that
+    /// none of its application's schedules is paused. Releases before 0.7.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<Box<AppDeclaration>>,
+}
+
+/// A worker's application and its schedules. An empty declaration means that the worker has no schedules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct AppDeclaration {
+    /// The name of the application, with which its kinds begin.
+    pub name: String,
+    /// An identifier of the module that the worker has loaded. It must be the same in every version of the code.
+    pub entry_point: String,
+    /// The kinds that the loaded code defines, but that this worker does not run.
+    pub other_kinds: Vec<String>,
+    /// All schedules that the loaded code declares, including those of tasks that this worker does not run.
+    pub schedules: Vec<crate::schedule::ScheduleName>,
+    /// True if the leader pauses these schedules once another version of the code omits them.
+    pub pause_undeclared: bool,
 }
 
 /// The progress and the checkpoint of a running attempt.
@@ -440,12 +461,17 @@ impl SyncRequest {
         let label_bytes = |part: fn((&String, &String)) -> usize| self.labels.iter().map(part).max();
         let scope = || self.relay.iter().flat_map(|relay| &relay.scope);
         let decision_slots = self.decision_slots.unwrap_or(0);
+        let app = self.app.as_deref();
         let limits = [
             ("slots", self.slots as usize, SLOTS_MAX as usize),
             ("decision slots", decision_slots as usize, SLOTS_MAX as usize),
             ("kinds", self.kinds.len(), KINDS_MAX),
             ("versions", self.versions.len(), KINDS_MAX),
             ("schedules", self.schedules.len(), KINDS_MAX),
+            ("other kinds of the app", app.map_or(0, |app| app.other_kinds.len()), KINDS_MAX),
+            ("schedules of the app", app.map_or(0, |app| app.schedules.len()), KINDS_MAX),
+            ("bytes in the name of the app", app.map_or(0, |app| app.name.len()), 256),
+            ("bytes in the entry point", app.map_or(0, |app| app.entry_point.len()), 64),
             ("labels", self.labels.len(), 32),
             ("attempts in holding", self.holding.len(), 2 * SLOTS_MAX as usize),
             ("attempts in transferring", self.transferring.len(), 2 * SLOTS_MAX as usize),

@@ -9,6 +9,7 @@ use task_store::{Schedule, TaskEvent, record_bytes, rules_bytes, schedule_key};
 
 use crate::Schedules;
 use crate::boots::remove_boots;
+use crate::evidence::{self, Evidence};
 use crate::ticks::tick_spec;
 
 /// The lead over the clock beyond which a schedule is reported as ahead, in milliseconds. Smaller differences between the clocks
@@ -39,17 +40,27 @@ impl Schedules {
                 // Due ticks become tasks while there is room. The rest are skipped, because a pause during a backlog is meant to
                 // clear it.
                 self.flush_ticks(engine, now, key, room);
-                self.change_schedule(engine, now, &name, |schedule| {
-                    !std::mem::replace(&mut schedule.paused, true)
-                })
+                self.change_schedule(engine, now, &name, |schedule| schedule.set_paused(true))
             }
             ScheduleOrder::Resume(name) => {
                 let ahead = engine.db().schedule_at(key).is_some_and(|schedule| self.is_ahead(now, schedule));
                 if ahead {
                     self.mark_early_ticks_triggered(engine, now, key);
                 }
+                let paused = engine.db().schedule_at(key).filter(|schedule| schedule.paused);
+                // The operator wants an undeclared schedule to run, so it must not be paused again.
+                let is_kept = paused.is_some_and(|schedule| {
+                    schedule.is_paused_automatically()
+                        || matches!(evidence::about(engine, now, schedule), Evidence::Omitted(_))
+                });
+                if paused.is_some() {
+                    self.mark_active(now, key);
+                }
                 self.change_schedule(engine, now, &name, |schedule| {
-                    let resumes = std::mem::take(&mut schedule.paused) || ahead;
+                    if is_kept && let Some(declaration) = &mut schedule.declaration {
+                        declaration.may_pause = false;
+                    }
+                    let resumes = schedule.set_paused(false) || ahead;
                     if ahead {
                         schedule.progress.until_ms = now.wall_ms;
                     }
@@ -99,8 +110,9 @@ impl Schedules {
         };
         let before =
             engine.db().schedule(&name).map(|schedule| unowned(&schedule.spec) == unowned(&new.spec));
+        let key = new.key();
         match before {
-            Some(true) => return self.done(engine, now, &name, false, None),
+            Some(true) => {}
             Some(false) if !replace => {
                 return Err(ApiError::new(
                     ApiErrorKind::Conflict,
@@ -110,10 +122,14 @@ impl Schedules {
                     ),
                 ));
             }
-            _ => {}
+            _ => self.put_schedule(engine, now, new, &ticks, room)?,
         }
-        self.put_schedule(engine, now, new, &ticks, room)?;
-        self.done(engine, now, &name, true, None)
+        // After a rollback to an older SDK, this request is the only sign that the schedule is declared again.
+        let is_resumed = replace && self.end_automatic_pause(engine, now, key);
+        if !is_resumed {
+            self.review_declaration(engine, now, key, room);
+        }
+        self.done(engine, now, &name, before != Some(true) || is_resumed, None)
     }
 
     /// Adds a schedule, or replaces the one that has this name.
@@ -155,6 +171,7 @@ impl Schedules {
             engine.insert_schedule(new);
         }
         self.load_schedule(engine, now, key);
+        self.mark_active(now, key);
         Ok(())
     }
 

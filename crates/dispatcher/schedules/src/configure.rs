@@ -53,7 +53,12 @@ impl Schedules {
             changed = true;
         }
         if engine.db().schedule_at(key).is_some_and(|schedule| !schedule.configured) {
-            engine.change_schedule(key, |schedule| schedule.configured = true);
+            // The configuration takes the place of an application's declaration.
+            self.end_automatic_pause(engine, now, key);
+            engine.change_schedule(key, |schedule| {
+                schedule.configured = true;
+                schedule.declaration = None;
+            });
             changed = true;
         }
         let is_paused = engine.db().schedule_at(key).is_some_and(|schedule| schedule.paused);

@@ -22,6 +22,8 @@ mod backfills;
 mod boots;
 mod commands;
 mod configure;
+mod declarations;
+mod evidence;
 mod range;
 mod repetitions;
 mod stall_report;
@@ -40,6 +42,7 @@ use cron::Ticks;
 use task_engine::Now;
 
 use self::backfills::Backfills;
+use self::declarations::Declarations;
 use self::stalls::Stalls;
 use self::ticks::TickError;
 
@@ -61,6 +64,7 @@ pub struct Schedules {
     /// The next time at which each schedule is due.
     timers: BTreeSet<(Instant, u128)>,
     stalls: Box<Stalls>,
+    declarations: Box<Declarations>,
     backfills: Box<Backfills>,
     /// The next time at which the recorded boots are compacted.
     next_boot_pass: Instant,
@@ -78,4 +82,8 @@ struct Loaded {
     due_until_ms: u64,
     /// Next tick of the schedule, in Unix milliseconds. `None` if it is paused or never due again.
     next_ms: Option<u64>,
+    /// Time at which this leader added, replaced or resumed the schedule, in Unix milliseconds; otherwise zero.
+    active_since_ms: u64,
+    /// Time at which this leader last saw a worker declare the schedule.
+    declared_at: Option<Instant>,
 }

@@ -36,7 +36,7 @@ const HUNG_FACTOR: u64 = 3;
 pub(crate) const RUNS_MAX: usize = 100;
 
 /// Upper bound on the schedules that one tick examines. The maximum number of schedules takes four seconds.
-const SCHEDULES_PER_TICK: usize = 256;
+pub(crate) const SCHEDULES_PER_TICK: usize = 256;
 
 /// Pause between two examinations of all schedules.
 pub const SCAN_PAUSE: Duration = Duration::from_millis(500);

@@ -97,6 +97,7 @@ impl Schedules {
         while !budget.is_spent()
             && let Some(key) = self.due.pop_first()
         {
+            self.review_declaration(engine, now, key, room);
             if self.decide(engine, now, key, room, &mut budget) == Turn::More {
                 again.push(key);
             }

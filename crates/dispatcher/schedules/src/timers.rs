@@ -65,7 +65,15 @@ impl Schedules {
                     // repeat a processed tick an hour later, or skip another one.
                     ticks.take_over(tick.at_ms, progress.offset_s);
                 }
-                self.loaded.insert(key, Loaded { ticks, timer: None, due_until_ms: 0, next_ms: None });
+                let loaded = Loaded {
+                    ticks,
+                    timer: None,
+                    due_until_ms: 0,
+                    next_ms: None,
+                    active_since_ms: 0,
+                    declared_at: None,
+                };
+                self.loaded.insert(key, loaded);
                 self.arm(engine, now, key);
             }
             Err(error) => {
@@ -79,6 +87,7 @@ impl Schedules {
     pub(crate) fn unload_schedule(&mut self, engine: &mut Control<'_>, key: u128) {
         if let Some(schedule) = engine.db().schedule_at(key) {
             self.stalls.remove(schedule.name());
+            self.declarations.remove(schedule.name());
             let lock = lock_key(schedule.name());
             engine.recheck_lock(&lock);
         }

@@ -11,6 +11,7 @@ use task_store::Schedule;
 
 use crate::Schedules;
 use crate::commands::{missing, schedule_bytes};
+use crate::declarations::undeclared_message;
 use crate::stalls::{RUNS_MAX, waiting_runs};
 use crate::waits::wait_message;
 
@@ -58,7 +59,8 @@ impl Schedules {
         let mut schedules = Vec::new();
         for schedule in engine.db().schedules_after(after) {
             let view = self.view_of(engine, now, schedule);
-            let problem = view.trouble.iter().chain(&view.waiting).map(String::len).sum::<usize>() as u64;
+            let sentences = view.trouble.iter().chain(&view.waiting).chain(&view.undeclared);
+            let problem = sentences.map(String::len).sum::<usize>() as u64;
             let backfill = if view.backfill.is_some() { BACKFILL } else { 0 };
             let bytes = VIEW + problem + backfill + schedule_bytes(&schedule.spec)
                 - schedule.spec.task.payload.len() as u64;
@@ -100,6 +102,7 @@ impl Schedules {
                 .or_else(|| self.errors.get(&key).map(ToString::to_string))
                 .or(ahead),
             waiting: wait_message(engine, now, name),
+            undeclared: undeclared_message(engine, now, schedule),
             zone_data: Some(cron::zone_data().to_owned()),
             runs: Vec::new(),
             recent: recent_runs(engine, name),

@@ -109,6 +109,7 @@ impl Core {
             };
             finding(format!("task {}: {reason}", task.id()), Some(bounded(hint.to_string())), None)
         });
+        work.undeclared_schedules = self.schedules.undeclared_schedules(&self.engine, now);
         work.lost_results = task_engine::lost_results(self.engine.db());
         work.worker_problems = self.engine.workers().problems();
         work.worker_problems.extend(self.outboxes.problems(&self.engine, now));

@@ -143,7 +143,7 @@ impl Fences {
     }
 
     /// Returns for how long this leader has been able to respond to heartbeats and to commit.
-    pub(crate) const fn serving_for(&self, now: Now) -> Duration {
+    pub const fn serving_for(&self, now: Now) -> Duration {
         self.fence.serving_for(now.at)
     }
 

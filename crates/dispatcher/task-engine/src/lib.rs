@@ -139,5 +139,6 @@ pub use self::start_conditions::locks::lock_key;
 pub use self::unsuitable::why_unsuitable;
 pub use self::values::starts::need_of;
 pub use self::values::{Values, reject_reference};
+pub use self::workers::deployments::{Deployment, Deployments};
 pub use self::workers::outcomes::error_summary;
 pub use self::workers::{WorkerSync, Workers};

@@ -18,6 +18,7 @@
 pub(crate) mod admission;
 mod affinity;
 mod declarations;
+pub(crate) mod deployments;
 pub(crate) mod outcomes;
 pub(crate) mod requests;
 pub(crate) mod responses;
@@ -33,6 +34,8 @@ use coord::log::BodyRef;
 use placement::{Fleet, Now};
 use proto::worker::{SYNC_WAIT_MS_MAX, SyncRequest, hosted_session};
 use proto::{AttemptId, NodeId, TaskId};
+
+use self::deployments::Deployments;
 
 /// Divisor of the lease for the longest wait, so that a worker can retry several times before its lease
 /// expires.
@@ -62,6 +65,7 @@ pub struct WorkerSync {
 #[derive(Debug)]
 pub struct Workers {
     sessions: Sessions,
+    deployments: Deployments,
     /// The preferred worker of each queued task that has one.
     affinities: BTreeMap<TaskId, NodeId>,
     /// The time after a request for which the worker may run attempts.
@@ -72,7 +76,13 @@ pub struct Workers {
 
 impl Workers {
     pub(crate) fn new(lease: Duration, fresh: Duration) -> Self {
-        Self { sessions: Sessions::default(), affinities: BTreeMap::new(), lease, fresh }
+        Self {
+            sessions: Sessions::default(),
+            deployments: Deployments::default(),
+            affinities: BTreeMap::new(),
+            lease,
+            fresh,
+        }
     }
 
     /// Applies the lease that a test has changed during a term.
@@ -90,6 +100,16 @@ impl Workers {
     /// Returns all sessions.
     pub fn iter(&self) -> impl Iterator<Item = (&NodeId, &Worker)> {
         self.sessions.iter()
+    }
+
+    /// Returns the versions of applications that the workers run.
+    pub const fn deployments(&self) -> &Deployments {
+        &self.deployments
+    }
+
+    /// Returns the time after a request for which the worker may run attempts.
+    pub const fn lease(&self) -> Duration {
+        self.lease
     }
 
     fn wait_max(&self) -> Duration {
@@ -114,6 +134,9 @@ impl Workers {
     /// Removes a silent worker's session if its lease has expired and it has no attempts. Returns true if so.
     #[must_use]
     pub(crate) fn expire(&mut self, name: &NodeId, silence: Duration, attempts: &Attempts) -> bool {
+        if silence > self.lease {
+            self.deployments.remove(name);
+        }
         let is_expired = silence > self.lease && attempts.on_node(name).next().is_none();
         if is_expired {
             self.sessions.remove(name);

@@ -57,7 +57,7 @@ pub(crate) use self::references::{may_have_references, references_in_entry};
 pub use self::returned::Returned;
 pub use self::run::{Restarted, RunRecord};
 pub use self::run_nodes::NodeRecord;
-pub use self::schedule::{BackfillRecord, Schedule, ScheduleProgress};
+pub use self::schedule::{BackfillRecord, Declaration, Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindPause, KindQuota, Pause};
 pub use self::task::{Spared, Suspicion, Task, Transition};
 

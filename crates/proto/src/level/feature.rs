@@ -160,6 +160,8 @@ features! {
     Suspects = 7, "suspects of crashed workers";
     /// An earlier release would not stop the removed steps before it repeats them.
     SuspendedRetries = 7, "forced retries of suspended workflows";
+    /// An earlier release would drop the reason for the pause, so that a rollback would not end it.
+    UndeclaredSchedules = 7, "pauses of undeclared schedules";
     /// An earlier release would not pass the delivery to the steps.
     Webhooks = 7, "incoming webhooks";
 }
@@ -212,7 +214,7 @@ mod tests {
             Restarts, ServiceTrials, SetupGuarantees, StarvationReports, TokenUsage, WorkerTolerance,
         ]),
         (6, &[BulkAuditFiles, CompactBoots, CompressedSegments, DiscardedArguments, Fifo, InheritedCleanups, QuorumGuard, SearchFilters, SendOrStart, WorkflowStartTimes]),
-        (7, &[AbsoluteDeadlines, ClockMajorities, EnvFiles, DateParameters, LargeValues, LiveOutput, Polling, QuorumPortProbes, RepeatedTriggers, RetriedHooks, Suspects, SuspendedRetries, Webhooks]),
+        (7, &[AbsoluteDeadlines, ClockMajorities, EnvFiles, DateParameters, LargeValues, LiveOutput, Polling, QuorumPortProbes, RepeatedTriggers, RetriedHooks, Suspects, SuspendedRetries, UndeclaredSchedules, Webhooks]),
     ];
 
     #[test]

@@ -153,9 +153,9 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
         let titles =
             ["NAME", "CRON", "ZONE", "NEXT RUN", "LAST RUN", "RESULT", "TASKS", "SKIPPED", "DURATION"];
         let mut text = table(&titles, &rows);
-        for ScheduleView { name, trouble, waiting, .. } in &schedules {
-            let problem = trouble.as_ref().or(waiting.as_ref());
-            text.extend(problem.map(|problem| format!("\n\n{name}: {}", output::clean(problem))));
+        for ScheduleView { name, trouble, waiting, undeclared, .. } in &schedules {
+            let problems = trouble.as_ref().or(waiting.as_ref()).into_iter().chain(undeclared);
+            text.extend(problems.map(|problem| format!("\n\n{name}: {}", output::clean(problem))));
         }
         text
     };
@@ -249,6 +249,7 @@ fn describe(schedule: &ScheduleView) -> String {
         rows.push(("error", problem.clone()));
     }
     rows.extend(schedule.waiting.clone().map(|waiting| ("waiting", waiting)));
+    rows.extend(schedule.undeclared.clone().map(|undeclared| ("undeclared", undeclared)));
     if let Some(run) = run_since_tick(schedule).and(schedule.runs.first()) {
         rows.push(("last run", date(run.tick_ms)));
         rows.push(("last result", format!("task {} ({})", run.task, run.state)));

@@ -25,6 +25,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
     let mut notes: Vec<_> = settings.into_iter().chain(crate::archive::notes(input)).map(note).collect();
     notes.extend(crate::stalls::starvation(input).map(note));
     notes.extend(crate::stalled_work::note(input));
+    notes.extend(crate::stalled_work::undeclared_schedules(input).map(note));
     notes.extend(crate::notifications::select(input, false).map(note));
     notes.extend(input.service.ensemble.as_deref().into_iter().flat_map(crate::ensemble::notes));
     notes.extend(crate::expiry::notes(input).map(note));

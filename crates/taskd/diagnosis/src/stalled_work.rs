@@ -28,6 +28,12 @@ pub(crate) fn findings(work: &StalledWork) -> Vec<Finding> {
     findings
 }
 
+/// Describes the schedules that their applications no longer declare.
+pub(crate) fn undeclared_schedules(input: &StatusInput) -> impl Iterator<Item = Finding> {
+    let schedules = input.stalled_work.iter().flat_map(|work| &work.undeclared_schedules);
+    schedules.map(|it| Finding { message: it.problem.clone(), hint: it.remedy.clone().map(Into::into) })
+}
+
 /// Describes the queued tasks that no available node can run.
 pub(crate) fn note(input: &StatusInput) -> Option<String> {
     let work = input.stalled_work.as_ref().filter(|work| work.tasks > 0)?;

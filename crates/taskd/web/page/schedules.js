@@ -36,7 +36,7 @@ function stands(schedule) {
 export function schedules(matches = () => true) {
   const all = (s.schedules ?? []).filter(matches);
   if (all.length === 0) return nothing;
-  const [shown, more] = some("schedules", all, (one) => BAD.includes(became(one)) || one.trouble || one.waiting);
+  const [shown, more] = some("schedules", all, (one) => BAD.includes(became(one)) || one.trouble || one.waiting || one.undeclared);
   return html`<section>
     <h2>Schedules <a class="all dim aside" href="#upcoming">Next 24 hours</a></h2>
     <table>
@@ -51,7 +51,7 @@ function row(schedule) {
   const at = after(schedule)?.at_ms ?? schedule.last?.at_ms;
   const job = schedule.spec.task.rules?.job;
   return html`<tr>
-    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}${schedule.backfill ? html` <span class="tag">backfill</span>` : nothing}${schedule.waiting ? html` <span class="tag">${isPolling(schedule.waiting) ? "polling" : "waits for a slot"}</span>` : nothing}</th>
+    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}${schedule.backfill ? html` <span class="tag">backfill</span>` : nothing}${schedule.undeclared ? html` <span class="tag">undeclared</span>` : nothing}${schedule.waiting ? html` <span class="tag">${isPolling(schedule.waiting) ? "polling" : "waits for a slot"}</span>` : nothing}</th>
     <td>${stands(schedule)}</td>
     <td class="wide dim">${at ? when(at, now()) : nothing}</td>
     <td class="wide">${history(schedule.recent)}</td>
@@ -98,6 +98,7 @@ export function schedule() {
     </header>
     <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : paused ? "This schedule will not run until it is resumed" : isReboot(spec.cron) ? "Runs on each matching node after its machine boots" : "No further runs are scheduled"}</p>
     ${s.schedule.waiting && !trouble ? html`<p class="why waiting">${advice(...s.schedule.waiting.split("; hint: "))}</p>` : nothing}
+    ${s.schedule.undeclared ? html`<p class="why undeclared">${advice(...s.schedule.undeclared.split("; hint: "))}</p>` : nothing}
     ${backfillSection(s.schedule)}
     <div class="columns">
       <section>

@@ -82,7 +82,8 @@ impl Workers {
 
 /// Returns the number of kinds that a request counts as, for the limit of its caller.
 pub(super) fn counted_kinds(request: &SyncRequest) -> usize {
-    request.kinds.len().max(request.versions.len()).max(request.schedules.len())
+    let declared = request.app.as_ref().map_or(0, |app| app.schedules.len().max(app.other_kinds.len()));
+    request.kinds.len().max(request.versions.len()).max(request.schedules.len()).max(declared)
 }
 
 /// Returns the error for a session whose name belongs to another session or to a node.

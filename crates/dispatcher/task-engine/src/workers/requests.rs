@@ -95,6 +95,12 @@ impl Workers {
         worker.is_single_process = request.single_process;
         worker.schedules = request.schedules;
         worker.is_leaving |= request.leaving;
+        if worker.is_leaving {
+            self.deployments.remove(name);
+        } else {
+            let app = request.app.map(|app| *app);
+            self.deployments.record(now.at, name, sync.principal.as_deref(), &request.kinds, app);
+        }
         Some(Accepted {
             capacity: Capacity {
                 slots: request.slots,

@@ -34,6 +34,24 @@ pub struct Schedule {
     /// The current or latest backfill. Requires level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backfill: Option<Box<BackfillRecord>>,
+    /// The application that declared the schedule last. Releases before 0.7.0 drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declaration: Option<Box<Declaration>>,
+}
+
+/// The code that has declared a schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declaration {
+    /// The name of the application.
+    pub app: String,
+    /// The identifier of the module that its workers have loaded.
+    pub entry_point: String,
+    /// True if the schedule is to be paused once it is undeclared.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub may_pause: bool,
+    /// True if the schedule is paused only because it is undeclared. Requires level 7.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub has_paused: bool,
 }
 
 /// A backfill as it is stored with its schedule.
@@ -93,7 +111,23 @@ impl Schedule {
             configured: false,
             progress,
             backfill: None,
+            declaration: None,
         }
+    }
+
+    /// Returns true if the schedule is paused only because its application no longer declares it.
+    pub fn is_paused_automatically(&self) -> bool {
+        self.declaration.as_ref().is_some_and(|declaration| declaration.has_paused)
+    }
+
+    /// Pauses or resumes the schedule, in place of any automatic pause. Returns true if that is a change.
+    pub fn set_paused(&mut self, is_paused: bool) -> bool {
+        let is_change = self.paused != is_paused || self.is_paused_automatically();
+        self.paused = is_paused;
+        if let Some(declaration) = &mut self.declaration {
+            declaration.has_paused = false;
+        }
+        is_change
     }
 
     /// Returns true if a task with this submission time may have existed when the schedule was created.

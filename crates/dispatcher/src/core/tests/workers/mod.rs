@@ -2,6 +2,7 @@
 
 mod cancel_waiting;
 mod continuity;
+mod declarations;
 mod ends;
 mod fifo;
 mod fixture;

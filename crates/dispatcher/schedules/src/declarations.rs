@@ -1,0 +1,236 @@
+//! Keeps schedules in step with the code of applications.
+//!
+//! A schedule's record names the application that has declared it. Once the workers of that application omit
+//! the schedule, it is reported, and paused if [the evidence](crate::evidence) suffices. Declaring it again
+//! ends that pause, but never an operator's.
+//!
+//! A schedule is reviewed before each of its ticks, so that a rename neither repeats nor drops a tick. A
+//! background scan finds the changes between ticks.
+
+use std::collections::BTreeSet;
+
+use clock::Instant;
+use proto::finding::{Finding, finding};
+use proto::level::Feature;
+use proto::schedule::ScheduleName;
+use proto::worker::AppDeclaration;
+use task_engine::{Control, Engine, Now};
+use task_store::{Declaration, Schedule};
+
+use crate::Schedules;
+use crate::evidence::{self, Evidence, Omission};
+use crate::stalls::{SCAN_PAUSE, SCHEDULES_PER_TICK, StallCause, waiting_runs};
+
+/// Time for which a run must have waited without any worker before its task counts as deleted, in
+/// milliseconds. Until then, the run may still cause an autoscaler to start a worker that declares the schedule.
+const DELETED_TASK_MS: u64 = 3_600_000;
+
+/// Number of undeclared schedules that the status names. `taskd schedule list` shows all.
+const DESCRIBED_MAX: usize = 3;
+
+/// Upper bound on the size of a stored [`Declaration`] without its texts.
+const DECLARATION_BYTES: usize = 80;
+
+/// The state of the background scan.
+#[derive(Debug, Default)]
+pub(crate) struct Declarations {
+    /// The schedules that were undeclared when they were last examined.
+    undeclared: BTreeSet<ScheduleName>,
+    /// The schedule that was examined last; `None` between two scans.
+    cursor: Option<ScheduleName>,
+    next_scan: Instant,
+}
+
+impl Declarations {
+    /// Discards the state of a schedule that is removed or replaced.
+    pub(crate) fn remove(&mut self, name: &ScheduleName) {
+        self.undeclared.remove(name);
+    }
+}
+
+/// A change that a schedule's record needs.
+#[derive(Debug)]
+enum Action {
+    /// Store the declaration, which also ends an automatic pause.
+    Declare(Declaration),
+    Pause,
+}
+
+impl Schedules {
+    /// Examines the next schedules, and marks those as due whose records have to change.
+    pub fn scan_declarations(&mut self, engine: &Engine, now: Now) {
+        if now.at < self.declarations.next_scan {
+            return;
+        }
+        let all = engine.db().schedules_after(self.declarations.cursor.as_ref());
+        let batch: Vec<_> = all.take(SCHEDULES_PER_TICK).collect();
+        self.declarations.cursor = batch.get(SCHEDULES_PER_TICK - 1).map(|last| last.name().clone());
+        if self.declarations.cursor.is_none() {
+            self.declarations.next_scan = now.at + SCAN_PAUSE;
+        }
+        for schedule in batch {
+            if self.examine(engine, now, schedule).is_some() {
+                self.due.insert(schedule.key());
+            }
+        }
+    }
+
+    /// Stores a schedule's declaration, and pauses or resumes the schedule accordingly.
+    pub(crate) fn review_declaration(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        key: u128,
+        room: &mut u64,
+    ) {
+        let Some(schedule) = engine.db().schedule_at(key) else { return };
+        match self.examine(engine, now, schedule) {
+            None => {}
+            Some(Action::Declare(declaration)) => {
+                let bytes = DECLARATION_BYTES + declaration.app.len() + declaration.entry_point.len();
+                // In a full log, the next scan tries again.
+                if schedule.declaration.is_none() && engine.admit_definition(room, bytes as u64).is_err() {
+                    return;
+                }
+                self.end_automatic_pause(engine, now, key);
+                engine.change_schedule(key, |schedule| schedule.declaration = Some(Box::new(declaration)));
+            }
+            Some(Action::Pause) => {
+                let name = schedule.name();
+                tracing::warn!(target: "dispatcher::schedules", schedule = %name, "paused an undeclared schedule");
+                // Unlike an operator's pause, this drops a due tick: the renamed schedule runs it.
+                engine.change_schedule(key, |schedule| {
+                    schedule.paused = true;
+                    schedule.declaration.iter_mut().for_each(|stored| stored.has_paused = true);
+                });
+                self.arm(engine, now, key);
+            }
+        }
+    }
+
+    /// Resumes a schedule that was paused because it was undeclared. Returns false for any other schedule.
+    pub(crate) fn end_automatic_pause(&mut self, engine: &mut Control<'_>, now: Now, key: u128) -> bool {
+        let Some(schedule) = engine.db().schedule_at(key).filter(|it| it.is_paused_automatically()) else {
+            return false;
+        };
+        tracing::info!(target: "dispatcher::schedules", schedule = %schedule.name(), "resumed a redeclared schedule");
+        engine.change_schedule(key, |schedule| {
+            schedule.set_paused(false);
+            schedule.progress.skip_until(now.wall_ms);
+        });
+        self.mark_active(now, key);
+        self.arm(engine, now, key);
+        true
+    }
+
+    /// Records that a schedule runs no tick up to the current time, because it was added, replaced or resumed.
+    pub(crate) fn mark_active(&mut self, now: Now, key: u128) {
+        if let Some(loaded) = self.loaded.get_mut(&key) {
+            loaded.active_since_ms = now.wall_ms;
+        }
+    }
+
+    /// Updates what is known about a schedule, and returns the change that its record needs.
+    fn examine(&mut self, engine: &Engine, now: Now, schedule: &Schedule) -> Option<Action> {
+        let evidence = evidence::about(engine, now, schedule);
+        if undeclared_app(schedule, &evidence).is_some() {
+            self.declarations.undeclared.insert(schedule.name().clone());
+        } else {
+            self.declarations.undeclared.remove(schedule.name());
+        }
+        match evidence {
+            Evidence::None => None,
+            Evidence::Declared(app) => {
+                if let Some(loaded) = self.loaded.get_mut(&schedule.key()) {
+                    loaded.declared_at = Some(now.at);
+                }
+                let declaration = evidence::declaration_of(app?);
+                (schedule.declaration.as_deref() != Some(&declaration))
+                    .then_some(Action::Declare(declaration))
+            }
+            Evidence::Omitted(omission) => {
+                self.may_pause(engine, now, schedule, &omission).then_some(Action::Pause)
+            }
+        }
+    }
+
+    fn may_pause(&self, engine: &Engine, now: Now, schedule: &Schedule, omission: &Omission<'_>) -> bool {
+        let Some(loaded) = self.loaded.get(&schedule.key()) else { return false };
+        let Some(successor) = omission.successor else { return false };
+        // A worker that was not seen in this period of service may still be waiting for the previous leader.
+        let serving = engine.fences().serving_for(now);
+        let was_declared = loaded.declared_at.is_some_and(|at| now.at.since(at) <= serving);
+        let workers = engine.workers();
+        let knows_workers = serving > if was_declared { workers.silence_max() } else { workers.lease() };
+        !schedule.paused
+            && schedule.declaration.as_ref().is_some_and(|stored| stored.may_pause)
+            && engine.has_feature(Feature::UndeclaredSchedules)
+            && knows_workers
+            && !omission.has_older_worker
+            && (successor.has_task || self.is_task_deleted(engine, now, schedule))
+            && self.is_applied(engine, successor.app, loaded.next_ms.unwrap_or(u64::MAX))
+    }
+
+    /// Returns true if all schedules of `app` are in effect for a tick, so that a renamed one runs it.
+    fn is_applied(&self, engine: &Engine, app: &AppDeclaration, tick_ms: u64) -> bool {
+        app.schedules.iter().all(|name| {
+            let schedule = engine.db().schedule(name).filter(|it| !it.is_paused_automatically());
+            schedule.and_then(|it| self.loaded.get(&it.key())).is_some_and(|it| it.active_since_ms < tick_ms)
+        })
+    }
+
+    fn is_task_deleted(&self, engine: &Engine, now: Now, schedule: &Schedule) -> bool {
+        let oldest = waiting_runs(engine, schedule.name()).next();
+        oldest.is_some_and(|run| now.wall_ms.saturating_sub(run.waits_since_ms()) >= DELETED_TASK_MS)
+            && matches!(self.stall(engine, now, schedule), Some((StallCause::NoNode, _)))
+    }
+
+    /// Describes the first few undeclared schedules, and counts the others.
+    pub fn undeclared_schedules(&self, engine: &Engine, now: Now) -> Vec<Finding> {
+        let names = &self.declarations.undeclared;
+        let first = names.iter().take(DESCRIBED_MAX).filter_map(|name| engine.db().schedule(name));
+        let mut findings: Vec<_> = first
+            .filter_map(|schedule| {
+                let (state, hint) = describe(engine, now, schedule)?;
+                Some(finding(format!("schedule {} is {state}", schedule.name()), Some(hint), None))
+            })
+            .collect();
+        if let others @ 1.. = names.len().saturating_sub(DESCRIBED_MAX) {
+            let schedules = if others == 1 { "schedule is" } else { "schedules are" };
+            let hint = "see taskd schedule list".to_owned();
+            findings.push(finding(format!("{others} more {schedules} no longer declared"), Some(hint), None));
+        }
+        findings
+    }
+}
+
+/// Returns the description of an undeclared schedule as one sentence, and `None` for any other schedule.
+pub(crate) fn undeclared_message(engine: &Engine, now: Now, schedule: &Schedule) -> Option<String> {
+    describe(engine, now, schedule).map(|(state, hint)| format!("{state}; hint: {hint}"))
+}
+
+/// Returns the application that no longer declares a schedule. An operator's pause ends the report.
+fn undeclared_app<'a>(schedule: &'a Schedule, evidence: &Evidence<'a>) -> Option<&'a str> {
+    match evidence {
+        _ if schedule.is_paused_automatically() => schedule.declaration.as_ref().map(|stored| &*stored.app),
+        Evidence::Omitted(omission) if !schedule.paused => Some(omission.app),
+        _ => None,
+    }
+}
+
+/// Returns the state of an undeclared schedule, and a hint.
+fn describe(engine: &Engine, now: Now, schedule: &Schedule) -> Option<(String, String)> {
+    let evidence = evidence::about(engine, now, schedule);
+    let app = undeclared_app(schedule, &evidence)?.escape_debug();
+    let name = schedule.name();
+    let remove = format!("if it is obsolete, run taskd schedule remove {name}");
+    if schedule.paused {
+        let hint = format!("{remove}; to keep it running, run taskd schedule resume {name}");
+        return Some((format!("paused because the app {app} no longer declares it"), hint));
+    }
+    let doubt = match evidence {
+        Evidence::Omitted(Omission { has_older_worker: true, .. }) => " (workers with an older SDK may)",
+        _ => "",
+    };
+    Some((format!("still active, but no connected worker of the app {app} declares it{doubt}"), remove))
+}

@@ -1,0 +1,150 @@
+//! The versions of applications that the workers run.
+//!
+//! Workers with the same caller, kinds and declaration share one [`Deployment`], so that the cost of a query
+//! does not depend on their number. A worker counts until it announces its shutdown or its lease expires.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use clock::Instant;
+use proto::NodeId;
+use proto::schedule::ScheduleName;
+use proto::worker::AppDeclaration;
+
+/// The properties that a group of workers has in common.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Deployment {
+    /// The authenticated caller. `None` in a cluster without access rules.
+    pub principal: Option<Box<str>>,
+    /// The kinds that the workers run.
+    pub kinds: Vec<String>,
+    /// The declaration. `None` for SDKs that do not send one.
+    pub app: Option<AppDeclaration>,
+}
+
+impl Deployment {
+    fn keys(&self) -> Vec<Key> {
+        let Some(app) = &self.app else { return vec![Key::NoDeclaration] };
+        app.schedules.iter().cloned().map(Key::Schedule).chain([Key::App(app.name.clone())]).collect()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    App(String),
+    Schedule(ScheduleName),
+    NoDeclaration,
+}
+
+#[derive(Debug)]
+struct Group {
+    deployment: Arc<Deployment>,
+    workers: usize,
+    /// The time of the latest request from any of the workers.
+    seen: Instant,
+}
+
+/// The deployments that have workers.
+#[derive(Debug, Default)]
+pub struct Deployments {
+    groups: BTreeMap<u64, Group>,
+    ids: BTreeMap<Arc<Deployment>, u64>,
+    of_worker: BTreeMap<NodeId, u64>,
+    index: BTreeMap<Key, Vec<u64>>,
+    next_id: u64,
+}
+
+impl Deployments {
+    /// Records a worker's request.
+    pub(super) fn record(
+        &mut self,
+        now: Instant,
+        worker: &NodeId,
+        principal: Option<&str>,
+        kinds: &[String],
+        app: Option<AppDeclaration>,
+    ) {
+        if let Some(group) = self.of_worker.get(worker).and_then(|id| self.groups.get_mut(id))
+            && group.deployment.kinds == kinds
+            && group.deployment.app == app
+        {
+            group.seen = now;
+            return;
+        }
+        self.remove(worker);
+        let deployment =
+            Arc::new(Deployment { principal: principal.map(Box::from), kinds: kinds.to_vec(), app });
+        let id = *self.ids.entry(Arc::clone(&deployment)).or_insert_with(|| {
+            self.next_id += 1;
+            for key in deployment.keys() {
+                self.index.entry(key).or_default().push(self.next_id);
+            }
+            self.next_id
+        });
+        let group = self.groups.entry(id).or_insert(Group { deployment, workers: 0, seen: now });
+        group.workers += 1;
+        group.seen = now;
+        self.of_worker.insert(worker.clone(), id);
+    }
+
+    /// Removes a worker, and its deployment if it was the last one.
+    pub(super) fn remove(&mut self, worker: &NodeId) {
+        let Some(id) = self.of_worker.remove(worker) else { return };
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        group.workers -= 1;
+        if group.workers > 0 {
+            return;
+        }
+        self.ids.remove(&group.deployment);
+        for key in group.deployment.keys() {
+            let Some(ids) = self.index.get_mut(&key) else { continue };
+            ids.retain(|other| *other != id);
+            if ids.is_empty() {
+                self.index.remove(&key);
+            }
+        }
+        self.groups.remove(&id);
+    }
+
+    /// Returns the deployments that declare a schedule.
+    pub fn declaring(&self, schedule: &ScheduleName) -> impl Iterator<Item = &Deployment> + use<'_> {
+        self.find(&Key::Schedule(schedule.clone())).map(|group| &*group.deployment)
+    }
+
+    /// Returns the deployments of an application, each with the time of its latest request.
+    pub fn of_app(&self, name: &str) -> impl Iterator<Item = (&Deployment, Instant)> + use<'_> {
+        self.find(&Key::App(name.to_owned())).map(|group| (&*group.deployment, group.seen))
+    }
+
+    /// Returns the deployments whose schedules are unknown.
+    pub fn without_declaration(&self) -> impl Iterator<Item = &Deployment> {
+        self.find(&Key::NoDeclaration).map(|group| &*group.deployment)
+    }
+
+    fn find(&self, key: &Key) -> impl Iterator<Item = &Group> + use<'_> {
+        self.index.get(key).into_iter().flatten().filter_map(|id| self.groups.get(id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_workers_share_a_deployment_until_the_last_one_is_removed() {
+        let mut deployments = Deployments::default();
+        let schedule: ScheduleName = "shop-digest".parse().unwrap();
+        let app = AppDeclaration { schedules: vec![schedule.clone()], ..AppDeclaration::default() };
+        let [first, second]: [NodeId; 2] = ["a", "b"].map(|name| name.parse().unwrap());
+        for worker in [&first, &second, &first] {
+            deployments.record(Instant::default(), worker, None, &[], Some(app.clone()));
+        }
+        assert_eq!(deployments.declaring(&schedule).count(), 1);
+        deployments.remove(&first);
+        assert_eq!(deployments.declaring(&schedule).count(), 1);
+        deployments.record(Instant::default(), &second, None, &[], None);
+        assert_eq!(deployments.declaring(&schedule).count(), 0);
+        deployments.remove(&second);
+        assert!(deployments.groups.is_empty() && deployments.ids.is_empty() && deployments.index.is_empty());
+    }
+}
