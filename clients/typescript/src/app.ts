@@ -254,6 +254,7 @@ export class App {
         hasLargeValues: true,
         parks: this.#defaults.parks,
         hasDecisionSlots: this.#defaults.decisionSlots,
+        pausesUndeclared: this.#defaults.pausesUndeclared,
         schedules: Array.from(this.#schedules, ([name, body]) => [name, body()]),
         settings: resolveSettings(this.#options),
       }),

@@ -21,6 +21,8 @@ export interface Defaults {
   readonly validatesResults: boolean;
   /** True if captured logs are sent to the cluster while their attempts run. */
   readonly liveLogs: boolean;
+  /** True if the cluster pauses a schedule once the app no longer declares it. */
+  readonly pausesUndeclared: boolean;
 }
 
 const NO_EDITION: Defaults = {
@@ -33,6 +35,7 @@ const NO_EDITION: Defaults = {
   decisionSlots: false,
   validatesResults: false,
   liveLogs: false,
+  pausesUndeclared: false,
 };
 const EDITION_0_5: Defaults = { ...NO_EDITION, captureLogs: true, strictReplay: true, spans: true };
 const EDITION_0_6: Defaults = { ...EDITION_0_5, unwindOnRestart: true, discardArguments: true };
@@ -42,6 +45,7 @@ const EDITION_0_7: Defaults = {
   decisionSlots: true,
   validatesResults: true,
   liveLogs: true,
+  pausesUndeclared: true,
 };
 
 const EDITIONS = new Map<unknown, Defaults>([

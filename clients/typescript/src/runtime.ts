@@ -38,6 +38,8 @@ export interface Description {
   parks?: boolean;
   /** True if decisions do not occupy the slots of tasks. */
   hasDecisionSlots?: boolean;
+  /** True if the cluster pauses a schedule once the app no longer declares it. */
+  pausesUndeclared?: boolean;
   schedules: [name: string, body: object][];
   settings: Settings;
 }

@@ -31,6 +31,8 @@ class Defaults(NamedTuple):
     """True if the decisions of workflows do not share the slots of tasks."""
     live_logs: bool = False
     """True if captured logs are sent to the cluster while an attempt runs, and remain after a success."""
+    pause_undeclared: bool = False
+    """True if the cluster pauses a schedule once the app no longer declares it."""
 
 
 _EDITIONS = {
@@ -48,7 +50,7 @@ _EDITIONS = {
 }
 _EDITIONS["0.6"] = _EDITIONS["0.5"]._replace(discard_arguments=True, strict_restart=True)
 _EDITIONS["0.7"] = _EDITIONS["0.6"]._replace(
-    strict_threads=True, validate_results=True, decision_slots=True, live_logs=True
+    strict_threads=True, validate_results=True, decision_slots=True, live_logs=True, pause_undeclared=True
 )
 
 

@@ -15,6 +15,7 @@ import {
   type Versions,
 } from "../protocol.js";
 import { backoffMs } from "../time.js";
+import type { Declaration } from "./declaration.js";
 import { Lease } from "./lease.js";
 import { Ledger, type Statement } from "./ledger.js";
 import { log } from "./log.js";
@@ -61,6 +62,7 @@ export interface Identity {
   name: string;
   kinds: string[];
   labels: Record<string, string>;
+  app?: Declaration | undefined;
 }
 
 /** The separate connections of a session, so that no kind of request delays another. */

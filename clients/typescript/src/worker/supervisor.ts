@@ -7,12 +7,13 @@ import { Transfers } from "../client/transfers.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { Description } from "../runtime.js";
 import { startTimer } from "../time.js";
+import { declarationOf } from "./declaration.js";
 import { loaderProblem } from "./load.js";
 import { log } from "./log.js";
 import { Pool } from "./pool.js";
 import type { PoolOptions } from "./processes.js";
 import { superviseRelay } from "./relaying.js";
-import { Session } from "./session.js";
+import { type Identity, Session } from "./session.js";
 import { Sources } from "./sources.js";
 
 /** The time for reporting the last ends. With the default timeouts, the worker exits within the 30 s that Kubernetes allows. */
@@ -72,13 +73,18 @@ async function serve(
 ): Promise<void> {
   const { name, labels, processes, concurrency, killGraceMs } = options;
   const { settings } = description;
-  const kinds = selectKinds(description, options.queues);
+  const identityOf = (loaded: Description): Identity => {
+    const selected = selectKinds(loaded, options.queues);
+    return { name, kinds: selected, labels, app: declarationOf(loaded, options.target, selected) };
+  };
+  const identity = identityOf(description);
+  const { kinds } = identity;
   const connections = {
     sync: new Connection(settings),
     output: new Connection(settings),
     transfers: new Transfers(settings),
   };
-  const session = new Session(connections, pool, { name, kinds, labels });
+  const session = new Session(connections, pool, identity);
   const shown = kinds.length > 8 ? `${kinds.length} kinds` : kinds.join(", ");
   log("info", `running ${shown} with ${processes} × ${concurrency} slots`);
 
@@ -132,7 +138,7 @@ async function serve(
     done = new AbortController();
     declared = declare(connection, next.schedules, done.signal, onProblem);
     try {
-      session.identify({ name, kinds: selectKinds(next, options.queues), labels });
+      session.identify(identityOf(next));
     } catch (error) {
       onProblem(messageOf(error));
     }

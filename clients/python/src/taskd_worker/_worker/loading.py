@@ -1,6 +1,7 @@
 """Imports the application in a handler process."""
 
 import argparse
+import hashlib
 import importlib
 import importlib.util
 import logging
@@ -15,8 +16,9 @@ from .._outbox import Outbox
 from .._workflow import Workflow
 from . import logs, origin
 
-# The limit of the worker protocol.
+# The limits of the worker protocol.
 _KINDS_MAX = 1024
+_SCHEDULES_MAX = 1024
 
 
 class LoadError(Exception):
@@ -126,8 +128,29 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
         "outlives_leases": app._outlives_leases,
         "retains_schedules": app._retains_schedules,
         "schedules": app._schedules,
+        "declaration": _declaration(app, config, kinds),
         "has_outbox": app._outbox is not None,
         "has_shutdown_hooks": bool(app._shutdown_hooks),
+    }
+
+
+def _declaration(app: App, config: dict[str, Any], kinds: list[str]) -> dict[str, Any] | None:
+    """Returns the field `app` of the worker protocol, unless its list of schedules would be incomplete."""
+    if len(app._scheduled) > _SCHEDULES_MAX:
+        return None
+    module, defined = config["target"] or config["celery"], set(app._tasks)
+    if config["django"]:
+        from ..django._compat import tasks
+
+        backend = tasks.task_backends[config["backend"]]
+        module = f"{config['django']}:{backend.alias}"
+        defined.update(map(backend._kind, backend.queues))
+    return {
+        "name": app.name,
+        "entry_point": hashlib.sha256(os.fsencode(module)).hexdigest()[:16],
+        "other_kinds": sorted(defined.difference(kinds))[:_KINDS_MAX],
+        "schedules": sorted(app._scheduled),
+        "pause_undeclared": app._defaults.pause_undeclared,
     }
 
 

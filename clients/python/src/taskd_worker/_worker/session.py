@@ -48,8 +48,9 @@ _REJECTED_RESULT = (
     b'"a proxy rejected the result with status 413: raise its limit for request bodies to 8 MiB"}'
 )
 
-# The slots, `leaving`, the kinds, the versions and the decision slots. A change interrupts a waiting request.
-_State = tuple[int, bool, Sequence[str], Mapping[str, int], int | None]
+# The slots, `leaving`, the kinds, the versions, the decision slots and the app's declaration. A change
+# interrupts a waiting request.
+_State = tuple[int, bool, Sequence[str], Mapping[str, int], int | None, object]
 
 
 class _Sent(NamedTuple):
@@ -140,6 +141,12 @@ class Session:
             self._identity["references"] = are_supported
             self._encoded_identity = None
 
+    def set_app(self, declaration: Mapping[str, Any] | None) -> None:
+        """Sets the declaration by which the leader finds the schedules that the app no longer has."""
+        if declaration != self._identity.get("app"):
+            self._identity["app"] = declaration
+            self._encoded_identity = None
+
     def set_schedules(self, names: Iterable[str]) -> None:
         """Sets the schedules that the cluster must not remove."""
         self._identity["schedules"] = list(islice(names, _SCHEDULES_MAX))
@@ -216,7 +223,7 @@ class Session:
         self._seq += 1
         self._sent = _Sent(now, wait, ends, reports, self._state())
         self._fresh.clear()
-        slots, *_, decision_slots = self._sent.state
+        slots, *_, decision_slots, _ = self._sent.state
         optional = b"" if decision_slots is None else b',"decision_slots":%d' % decision_slots
         if self.transferring:
             optional += b',"transferring":[%b]' % b",".join(map(_attempt, self.transferring))
@@ -313,7 +320,7 @@ class Session:
         # The leader does not count the slots that lost attempts occupy.
         slots = 0 if self.leaving else min(max(self.slots - len(self._lost), 0), _SLOTS_MAX)
         decision_slots = 0 if self.leaving and self.decision_slots else self.decision_slots
-        return slots, self.leaving, self.kinds, self._versions, decision_slots
+        return slots, self.leaving, self.kinds, self._versions, decision_slots, self._identity.get("app")
 
     def _identity_members(self) -> bytes:
         if self._encoded_identity is None or self._encoded_identity[0] is not self.kinds:

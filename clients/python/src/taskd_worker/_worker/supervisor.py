@@ -289,6 +289,7 @@ class Supervisor:
             self._placement.reuses_processes = description["reuses_processes"]
             self._placement.dedicated_kinds = description["dedicated_kinds"]
             self._session.outlives_leases = description["outlives_leases"]
+            self._session.set_app(description.get("declaration"))
             if description["retains_schedules"]:
                 self._session.set_schedules(description["schedules"])
             if description["has_shutdown_hooks"]:

@@ -1,0 +1,19 @@
+"""Two queues with a schedule each. `SUITE_RELEASE` is part of their names. `digests.mjs` is the same app."""
+
+import os
+
+from marking import mark
+from taskd_worker import App, context
+
+app = App(os.environ["SUITE_APP"], edition="0.7", typed=False)
+
+
+def record_tick() -> None:
+    origin = context().origin
+    assert origin is not None
+    mark(context().kind, origin.schedule, round(origin.tick.timestamp()))
+
+
+for queue in ("mail", "reports"):
+    task = app.task(name=queue, queue=queue)(record_tick)
+    app.schedule(f"{queue}-{os.environ['SUITE_RELEASE']}", "* * * * * *", task.step())

@@ -1,0 +1,106 @@
+"""Deploys, renames and rolls back the schedules of an app with two kinds of workers."""
+
+import contextlib
+import signal
+import time
+from collections import Counter
+
+import pytest
+from harness.cluster import single_node
+from harness.marks import read_marks
+from harness.processes import poll
+from harness.sdks import SDKS, Project
+
+QUEUES = ("mail", "reports")
+
+
+class Shop:
+    def __init__(self, sdk, node, project):
+        self.sdk = sdk
+        self.node = node
+        self.project = project
+
+    def start(self, release, queues=QUEUES):
+        workers = [self._worker(release, queue) for queue in queues]
+        for worker in workers:
+            worker.wait_until(self.node, "ready")
+        poll(f"the schedules of {release}", lambda: self.active() >= names(release))
+        return workers
+
+    def stop(self, workers):
+        for worker in workers:
+            worker.process.signal(signal.SIGTERM)
+        assert [worker.process.wait() for worker in workers] == [0] * len(workers)
+
+    def active(self):
+        return {view["name"] for view in self.node.get("/v1/schedules")["schedules"] if not view["paused"]}
+
+    def runs(self, queue):
+        """Returns the number of runs for each tick."""
+        return Counter(mark.seen for mark in read_marks(self.project.directory)[f"shop.{queue}"])
+
+    def run_ticks(self, count, queues=QUEUES):
+        """Waits until the tasks have run for `count` further ticks, and returns the last of those."""
+        last = int(time.time()) + count
+        poll(f"{count} ticks", lambda: all(max(self.runs(queue), default=0) >= last for queue in queues))
+        return last
+
+    def _worker(self, release, queue):
+        flags = ("--queue", queue, "--processes", "1")
+        env = {"SUITE_RELEASE": release}
+        return self.project.worker(self.sdk, "shop", self.node.url, *flags, module="digests", env=env)
+
+
+def names(release):
+    return {f"shop-{queue}-{release}" for queue in QUEUES}
+
+
+@pytest.fixture(params=SDKS)
+def shop(request, stack, tmp_path, taskd, npm_package):
+    node = single_node(taskd, tmp_path, {"coordination.session_timeout": "20s"})
+    stack.enter_context(contextlib.closing(node))
+    project = Project(stack, tmp_path)
+    (project.directory / "marks").touch()
+    return Shop(request.param, node, project)
+
+
+def test_each_task_runs_once_per_tick_unless_both_versions_are_connected(shop):
+    old = shop.start("weekly")
+    # A new leader pauses nothing until all workers have had the time to reach it.
+    shop.run_ticks(6)
+
+    # A rolling deployment. The old worker of the other queue still declares both schedules.
+    both_from = time.time()
+    new = shop.start("digest")
+    shop.stop(old[:1])
+    shop.run_ticks(2)
+    assert shop.active() == names("weekly") | names("digest")
+    shop.stop(old[1:])
+    both_until = time.time()
+    shop.run_ticks(2)
+    assert shop.active() == names("digest")
+    reason = "paused because the app shop no longer declares it"
+    assert f"schedule shop-mail-weekly is {reason}" in shop.node.cli("cluster", "status")
+    assert f"shop-mail-weekly: {reason}" in shop.node.cli("schedule", "list")
+    assert reason in shop.node.cli("schedule", "show", "shop-mail-weekly")
+
+    # A rollback that stops all workers first, and starts those of one queue late.
+    shop.stop(new)
+    assert shop.active() == names("digest")
+    rollback_from = time.time()
+    shop.start("weekly", QUEUES[:1])
+    rollback_until = time.time()
+    shop.run_ticks(2, QUEUES[:1])
+    shop.start("weekly", QUEUES[1:])
+    last = shop.run_ticks(1)
+    assert shop.active() == names("weekly")
+
+    for queue in QUEUES:
+        ticks = range(min(shop.runs(queue)), last + 1)
+        poll(f"every tick of {queue}", lambda queue=queue, ticks=ticks: shop.runs(queue).keys() >= set(ticks))
+        runs = shop.runs(queue)
+        twice = [tick for tick in ticks if runs[tick] > 1]
+        assert max(runs.values()) == 2
+        others = [tick for tick in twice if not both_from <= tick <= both_until]
+        # A single tick can fall between the requests with which a worker applies its two schedules.
+        assert len(others) <= 1 and all(rollback_from <= tick <= rollback_until for tick in others), others
