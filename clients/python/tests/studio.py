@@ -11,8 +11,7 @@ app = App("studio")
 @app.task(slots=3)
 def render(gate: str) -> None:
     """Runs until the file exists."""
-    while not Path(gate).exists():
-        context().check()
+    while not (Path(gate).exists() or context().cancelled):
         time.sleep(0.01)
 
 

@@ -45,7 +45,7 @@ def test_a_task_occupies_its_slots(dev: Dev, tmp_path: Path, pool: str) -> None:
             (tmp_path / gate).touch()
         app.results([second, later, film.submit("end")], 60)
         oversized.cancel()
-    steps = dev.get("/v1/tasks?kind=studio.render&steps=true")["tasks"]
+    steps = dev.get("/v1/tasks?kind=studio.render")["tasks"]
     rules = [task["spec"]["rules"] for task in steps if task["spec"]["rules"].get("step")]
     assert {(each["placing"]["slots"], each["fifo"]) for each in rules} == {(4, True)}
 
