@@ -69,6 +69,7 @@ async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: 
         queue_tasks_max: 10_000_000,
         payload_inline_max: 4_096,
         priority_ageing: Duration::from_secs(60),
+        priority_overtakes_max: 1,
         on_failure: OnFailure::default(),
         levels: watch::channel(Arc::default()).1,
         absent: watch::channel(Default::default()).1,

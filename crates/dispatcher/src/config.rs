@@ -64,6 +64,8 @@ pub struct Config {
     /// Waiting time that is worth one point of priority, so that tasks of low priority eventually start. Zero disables this
     /// aging.
     pub priority_ageing: Duration,
+    /// Maximum number of consecutive starts that overtake a higher priority. Zero removes the limit.
+    pub priority_overtakes_max: u32,
     /// Command that runs after a task has failed.
     pub on_failure: OnFailure,
     /// Feature level that all members of the cluster support. Requests that need a higher level are rejected.

@@ -163,6 +163,7 @@ async fn begin(
         queue_tasks_max: config.queue_tasks_max,
         payload_inline_max: config.payload_inline_max,
         priority_ageing: config.priority_ageing,
+        priority_overtakes_max: config.priority_overtakes_max,
         on_failure: config.on_failure.clone(),
         levels: config.levels.clone(),
         absent: config.absent.clone(),

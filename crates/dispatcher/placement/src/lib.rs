@@ -29,6 +29,7 @@ pub use self::fleet::{Fleet, Occupancy};
 pub use self::hook_slots::{Command, HookSlots, hook_account, occupied};
 pub use self::members::MemberInfo;
 pub use self::now::Now;
+pub use self::queue::lock_queue::LockQueue;
 pub use self::queue::need::{Label, Need, Place};
 pub use self::queue::parked::Parked;
 pub use self::queue::rounds::Share;

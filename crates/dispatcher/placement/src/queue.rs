@@ -14,10 +14,16 @@
 //! order, and only while there is room.
 //!
 //! Tasks with a fairness key, and worker tasks, do not have positions of their own in a lane: see [`flows`].
+//!
+//! Each index lists a group of tasks at its [`Front`]: its first task, and the first one of its highest
+//! priority. The latter serves the bound on [`overtaking`].
 
 mod flows;
+pub(crate) mod lock_queue;
 pub(crate) mod need;
+mod overtaking;
 pub(crate) mod parked;
+mod ranked;
 pub(crate) mod rounds;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +34,9 @@ use proto::task::Limit;
 use proto::{NodeId, TaskId};
 
 use self::flows::Flows;
+use self::overtaking::{Overtaking, Priorities};
 use self::parked::ParkedClasses;
+use self::ranked::{Front, Ranked};
 
 pub(crate) use self::need::{ANY, Label, Need, Place, worker_label};
 pub(crate) use self::parked::Parked;
@@ -49,8 +57,8 @@ struct Class {
     need: Arc<Need>,
     /// The lanes of the class, by the locks and limits that all tasks of the lane need.
     lanes: BTreeMap<Vec<Limit>, LaneId>,
-    /// Lanes that do not wait for a lock or limit, by the position of their first task.
-    ready: BTreeMap<Place, LaneId>,
+    /// Lanes that do not wait for a lock or limit, by their fronts.
+    ready: Ranked<LaneId>,
     state: ClassState,
     /// Number of tasks in all lanes.
     len: usize,
@@ -68,7 +76,7 @@ enum ClassState {
 
 impl Class {
     fn first(&self) -> Option<Place> {
-        self.ready.first_key_value().map(|(place, _)| *place)
+        self.ready.front().map(|front| front.first)
     }
 }
 
@@ -78,34 +86,34 @@ struct Lane {
     class: ClassId,
     /// Locks and limits that all tasks of the lane need, sorted. Individual tasks may need more.
     keys: Vec<Limit>,
-    tasks: BTreeSet<Place>,
+    tasks: Ranked<()>,
     /// Number of tasks, including those behind the turns of flows.
     len: usize,
     waits_for: Option<Limit>,
+    overtaking: Overtaking,
 }
 
 /// The lanes that wait for the same lock or limit.
 #[derive(Debug, Default)]
 struct Waiting {
-    /// The waiting lanes, by the position of their first task.
-    lanes: BTreeMap<Place, LaneId>,
+    /// The waiting lanes, by their fronts.
+    lanes: Ranked<LaneId>,
     /// True if the lock or limit may be free again.
     roomy: bool,
 }
 
 impl Waiting {
-    /// Returns the position of the first task that waits for this limit, or `None` if it is still exhausted or no task waits.
-    fn turn(&self) -> Option<Place> {
-        self.lanes.first_key_value().map(|(place, _)| *place).filter(|_| self.roomy)
+    /// Returns the front of the tasks that wait for this limit, or `None` if it is still exhausted or no task waits.
+    fn turn(&self) -> Option<Front> {
+        self.lanes.front().filter(|_| self.roomy)
     }
 }
 
-/// The subject of a round of assignments: a group of tasks, or a limit or node that may have room again.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The subject of a round of assignments: a group of tasks, or a limit that may have room again.
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Turn {
     Class(ClassId),
     Limit(Limit),
-    Node(NodeId),
 }
 
 /// The next step in a round of assignments.
@@ -140,13 +148,16 @@ pub struct Queue {
     lanes: BTreeMap<LaneId, Lane>,
     classes: BTreeMap<ClassId, Class>,
     by_need: BTreeMap<Arc<Need>, ClassId>,
-    /// The entries that the next round of assignments examines, in order. Limits and nodes that may have room again are at the
-    /// position of the first task that waits for them.
-    order: BTreeSet<(Place, Turn)>,
+    /// The entries that the next round of assignments examines. Limits that may have room again are at the
+    /// front of the tasks that wait for them.
+    order: Ranked<Turn>,
     limits: BTreeMap<Limit, Waiting>,
     parked: ParkedClasses,
-    /// Nodes that may have room again, with their positions in `order`.
+    /// Nodes that may have room again, each with the position of the first task that waits for it.
     nodes: BTreeMap<NodeId, Place>,
+    /// The entries of `nodes`, in order. Each follows an entry of `order` at the same position.
+    node_order: BTreeSet<(Place, NodeId)>,
+    priorities: Option<Priorities>,
     flows: Box<Flows>,
     ids: u64,
     /// Number of steps in all rounds of assignments; tests use it to measure the cost.
@@ -179,19 +190,22 @@ impl Queue {
 
     /// Returns the next step in a round of assignments. The same step is returned again until the caller has carried it out.
     pub fn peek(&mut self) -> Option<Next> {
-        let (place, turn) = self.order.first()?;
+        let next = match (self.order.first(), self.node_order.first()) {
+            (first, Some((place, node))) if first.is_none_or(|(first, _)| *place < first) => {
+                Next::Node(node.clone())
+            }
+            (Some((place, Turn::Class(id))), _) => {
+                let (class, (task, _)) = (self.classes.get(id)?, self.tasks.get(&place)?);
+                Next::Task(Head { class: *id, need: Arc::clone(&class.need), place, task: *task })
+            }
+            (Some((_, Turn::Limit(limit))), _) => Next::Limit(limit.clone()),
+            (None, _) => return None,
+        };
         #[cfg(any(test, feature = "testing"))]
         {
             self.examined += 1;
         }
-        Some(match turn {
-            Turn::Class(id) => {
-                let (class, (task, _)) = (self.classes.get(id)?, self.tasks.get(place)?);
-                Next::Task(Head { class: *id, need: Arc::clone(&class.need), place: *place, task: *task })
-            }
-            Turn::Limit(limit) => Next::Limit(limit.clone()),
-            Turn::Node(node) => Next::Node(node.clone()),
-        })
+        Some(next)
     }
 
     /// Sets a class of tasks aside until a node has room for its first task.
@@ -214,11 +228,11 @@ impl Queue {
         let Some((_, id)) = self.tasks.get(&place) else { return };
         let id = *id;
         let Some(lane) = self.lanes.get_mut(&id).filter(|lane| lane.waits_for.is_none()) else { return };
-        let (class, first) = (lane.class, lane.tasks.first().copied());
+        let (class, front) = (lane.class, lane.tasks.front());
         lane.waits_for = Some(limit.clone());
-        self.change_ready(class, |ready| shift(ready, first, None, id));
+        self.change_ready(class, |ready| ready.shift(front, None, id));
         self.change_waiting(limit, |waiting| {
-            shift(&mut waiting.lanes, None, first, id);
+            waiting.lanes.shift(None, front, id);
             waiting.roomy = false;
         });
     }
@@ -234,6 +248,7 @@ impl Queue {
             keys.push(limit.clone());
             keys.sort_unstable();
             let to = self.lane(class, keys);
+            self.carry_overtakes(place, to);
             if let Some(turn) = self.switch_lane(place, to) {
                 return self.hold(turn, limit);
             }
@@ -257,16 +272,19 @@ impl Queue {
     }
 
     /// Reactivates the first lane that waits for this lock or limit, because it may be free again.
-    pub fn admit(&mut self, limit: Limit) {
-        let mut first = None;
-        self.change_waiting(limit, |waiting| first = waiting.lanes.pop_first());
-        if let Some((place, id)) = first
-            && let Some(lane) = self.lanes.get_mut(&id)
-        {
-            lane.waits_for = None;
-            let class = lane.class;
-            self.change_ready(class, |ready| shift(ready, None, Some(place), id));
+    pub fn admit(&mut self, limit: &Limit) {
+        if let Some((_, &lane)) = self.limits.get(limit).and_then(|waiting| waiting.lanes.first()) {
+            self.admit_lane(lane);
         }
+    }
+
+    fn admit_lane(&mut self, id: LaneId) {
+        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        let Some(limit) = lane.waits_for.take() else { return };
+        let class = lane.class;
+        let front = lane.tasks.front();
+        self.change_waiting(limit, |waiting| waiting.lanes.shift(front, None, id));
+        self.change_ready(class, |ready| ready.shift(None, front, id));
     }
 
     /// Schedules a node with room to be offered to the parked classes, starting at the queue position `from`.
@@ -274,7 +292,7 @@ impl Queue {
         self.close(node);
         if let Some((place, _)) = self.parked.next(labels, from) {
             self.nodes.insert(node.clone(), place);
-            self.order.insert((place, Turn::Node(node.clone())));
+            self.node_order.insert((place, node.clone()));
         }
     }
 
@@ -292,7 +310,7 @@ impl Queue {
     /// Stops offering a node, because it is full.
     pub fn close(&mut self, node: &NodeId) {
         if let Some(place) = self.nodes.remove(node) {
-            self.order.remove(&(place, Turn::Node(node.clone())));
+            self.node_order.remove(&(place, node.clone()));
         }
     }
 
@@ -309,9 +327,10 @@ impl Queue {
         }
     }
 
-    /// Returns the number of tasks before a position, but at most `limit`. Other flows count as one task each.
-    pub fn ahead(&self, place: Place, limit: usize) -> usize {
-        let turns = self.tasks.range(..self.flows.turn_of(place)).take(limit).count();
+    /// Returns the number of tasks that start before the one at `place` if all compete for the same slots,
+    /// but at most `limit`. Other flows count as one task each.
+    pub fn ahead(&self, place: Place, overtakes_max: u32, limit: usize) -> usize {
+        let turns = self.turns_ahead(self.flows.turn_of(place), overtakes_max, limit);
         turns + self.ahead_in_flow(place, limit - turns)
     }
 
@@ -348,7 +367,7 @@ impl Queue {
         before: Option<ClassId>,
     ) -> impl Iterator<Item = (ClassId, &Need, usize, Option<TaskId>)> {
         self.classes.range(..before.unwrap_or(ClassId(u64::MAX))).rev().map(|(id, class)| {
-            let held = || self.lanes.get(class.lanes.values().next()?)?.tasks.first().copied();
+            let held = || self.lanes.get(class.lanes.values().next()?)?.tasks.front().map(|it| it.first);
             let first = class.first().or_else(held).and_then(|place| self.tasks.get(&place));
             (*id, &*class.need, class.len, first.map(|(task, _)| *task))
         })
@@ -371,7 +390,7 @@ impl Queue {
     fn new_class(&mut self, need: Need) -> ClassId {
         let (id, need) = (ClassId(self.new_id()), Arc::new(need));
         self.by_need.insert(Arc::clone(&need), id);
-        let (lanes, ready) = (BTreeMap::new(), BTreeMap::new());
+        let (lanes, ready) = (BTreeMap::new(), Ranked::default());
         self.classes.insert(id, Class { need, lanes, ready, state: ClassState::Due, len: 0 });
         id
     }
@@ -381,19 +400,27 @@ impl Queue {
         let new = LaneId(self.new_id());
         let Some(lanes) = self.classes.get_mut(&class).map(|class| &mut class.lanes) else { return new };
         *lanes.entry(keys).or_insert_with_key(|keys| {
-            let lane = Lane { class, keys: keys.clone(), tasks: BTreeSet::new(), len: 0, waits_for: None };
+            let lane = Lane {
+                class,
+                keys: keys.clone(),
+                tasks: Ranked::default(),
+                len: 0,
+                waits_for: None,
+                overtaking: Overtaking::default(),
+            };
             self.lanes.insert(new, lane);
             new
         })
     }
 
     fn join(&mut self, lane: LaneId, place: Place, task: TaskId) {
+        self.observe_priority(place.priority());
         self.tasks.insert(place, (task, lane));
-        self.change_lane(lane, |tasks| tasks.insert(place));
+        self.change_lane(lane, |tasks| tasks.insert(place, ()));
     }
 
     fn leave(&mut self, id: LaneId, place: Place) {
-        self.change_lane(id, |tasks| tasks.remove(&place));
+        self.change_lane(id, |tasks| _ = tasks.remove(place));
         let Some(lane) = self.lanes.get(&id).filter(|lane| lane.tasks.is_empty()) else { return };
         if let Some(class) = self.classes.get_mut(&lane.class) {
             class.lanes.remove(&lane.keys);
@@ -403,32 +430,35 @@ impl Queue {
             }
         }
         self.lanes.remove(&id);
+        if self.lanes.is_empty() {
+            self.priorities = None;
+        }
     }
 
-    /// Changes the tasks of a lane, and updates the lane's position if its first task has changed.
-    fn change_lane(&mut self, id: LaneId, change: impl FnOnce(&mut BTreeSet<Place>) -> bool) {
+    /// Changes the tasks of a lane, and updates the lane's position if its front has changed.
+    fn change_lane(&mut self, id: LaneId, change: impl FnOnce(&mut Ranked<()>)) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
-        let before = lane.tasks.first().copied();
+        let before = lane.tasks.front();
         let len_before = lane.tasks.len();
         change(&mut lane.tasks);
         lane.len = (lane.len + lane.tasks.len()).saturating_sub(len_before);
         if let Some(class) = self.classes.get_mut(&lane.class) {
             class.len = (class.len + lane.tasks.len()).saturating_sub(len_before);
         }
-        let after = lane.tasks.first().copied();
+        let after = lane.tasks.front();
         if before == after {
             return;
         }
         let class = lane.class;
         match lane.waits_for.clone() {
-            Some(limit) => self.change_waiting(limit, |waiting| shift(&mut waiting.lanes, before, after, id)),
-            None => self.change_ready(class, |ready| shift(ready, before, after, id)),
+            Some(limit) => self.change_waiting(limit, |waiting| waiting.lanes.shift(before, after, id)),
+            None => self.change_ready(class, |ready| ready.shift(before, after, id)),
         }
     }
 
     /// Changes which lanes of a class wait for no lock or limit, and updates the position of the class. If a new task comes
     /// first, it is examined even if the class had been set aside.
-    fn change_ready(&mut self, id: ClassId, change: impl FnOnce(&mut BTreeMap<Place, LaneId>)) {
+    fn change_ready(&mut self, id: ClassId, change: impl FnOnce(&mut Ranked<LaneId>)) {
         self.unlist(id);
         if let Some(class) = self.classes.get_mut(&id) {
             let before = class.first();
@@ -450,18 +480,23 @@ impl Queue {
 
     fn list(&mut self, id: ClassId) {
         let Some(class) = self.classes.get(&id) else { return };
-        match (class.first(), &class.state) {
-            (Some(place), ClassState::Due) => _ = self.order.insert((place, Turn::Class(id))),
-            (Some(place), ClassState::Parked(parked)) => self.parked.insert(parked, place, id),
+        match (class.ready.front(), &class.state) {
+            (front, ClassState::Due) => self.order.shift(None, front, Turn::Class(id)),
+            (Some(front), ClassState::Parked(parked)) => {
+                self.parked.insert(parked, front.first, id);
+                if self.has_several_priorities() {
+                    self.parked.insert_top(parked, front.top);
+                }
+            }
             (None, _) | (_, ClassState::Gathering) => {}
         }
     }
 
     fn unlist(&mut self, id: ClassId) {
         let Some(class) = self.classes.get(&id) else { return };
-        match (class.first(), &class.state) {
-            (Some(place), ClassState::Due) => _ = self.order.remove(&(place, Turn::Class(id))),
-            (Some(place), ClassState::Parked(parked)) => self.parked.remove(parked, place),
+        match (class.ready.front(), &class.state) {
+            (front, ClassState::Due) => self.order.shift(front, None, Turn::Class(id)),
+            (Some(front), ClassState::Parked(parked)) => self.parked.remove(parked, front),
             (None, _) | (_, ClassState::Gathering) => {}
         }
     }
@@ -476,24 +511,8 @@ impl Queue {
             self.limits.remove(&limit);
         }
         if before != after {
-            let turn = Turn::Limit(limit);
-            if let Some(before) = before {
-                self.order.remove(&(before, turn.clone()));
-            }
-            if let Some(after) = after {
-                self.order.insert((after, turn));
-            }
+            self.order.shift(before, after, Turn::Limit(limit));
         }
-    }
-}
-
-/// Moves a lane from position `from` to position `to`. If one of the positions is none, the lane is only added or only removed.
-fn shift(places: &mut BTreeMap<Place, LaneId>, from: Option<Place>, to: Option<Place>, lane: LaneId) {
-    if let Some(from) = from {
-        places.remove(&from);
-    }
-    if let Some(to) = to {
-        places.insert(to, lane);
     }
 }
 

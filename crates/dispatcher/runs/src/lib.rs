@@ -47,7 +47,7 @@ mod workspaces;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clock::Instant;
-use placement::{BackfillUsage, Place};
+use placement::{BackfillUsage, LockQueue};
 use proto::TaskId;
 use task_store::EventCursor;
 
@@ -80,7 +80,7 @@ pub struct Runs {
     /// Finished step tasks whose outcomes have not been applied to their runs.
     ended: Vec<TaskId>,
     /// Queued runs, by the key of the lock that they wait for.
-    parked: BTreeMap<String, BTreeSet<(Place, Position)>>,
+    parked: BTreeMap<String, LockQueue<Position>>,
     /// Keys in `parked` that have been released.
     released: BTreeSet<String>,
     roster: Roster,

@@ -138,12 +138,23 @@ impl Runs {
 
     /// Starts the runs that wait for a lock, in the order of the queue, until one has to wait for it again.
     fn start_parked(&mut self, engine: &mut Control<'_>, now: Now, key: &str) {
+        let overtakes_max = engine.settings().priority_overtakes_max;
         for _ in 0..WORK_MAX {
-            let Some((_, position)) = self.parked.get_mut(key).and_then(BTreeSet::pop_first) else {
+            let Some((place, position)) = self.parked.get_mut(key).and_then(|it| it.pop(overtakes_max))
+            else {
                 return drop(self.parked.remove(key));
             };
+            // A cancelled run keeps its entry, and must not use up the turn of its priority.
+            if engine.db().state_of(position.1) != Some(TaskState::Queued) {
+                continue;
+            }
             if self.try_start(engine, now, position).is_some_and(|awaited| awaited == key) {
                 return;
+            }
+            if engine.db().state_of(position.1) == Some(TaskState::Running)
+                && let Some(waiting) = self.parked.get_mut(key)
+            {
+                waiting.started(place);
             }
         }
         self.released.insert(key.to_owned());
@@ -167,7 +178,7 @@ impl Runs {
         let contended = || keys.into_iter().find(|key| self.released.contains(key));
         if let Some(key) = engine.run_lock(task).map(|lock| lock.key).or_else(contended) {
             let place = engine.place(task);
-            self.parked.entry(key.clone()).or_default().insert((place, position));
+            self.parked.entry(key.clone()).or_default().insert(place, position);
             return Some(key);
         }
         if let Some(reason) = self.leftover_rejection(engine, task) {

@@ -75,6 +75,7 @@ pub(super) async fn lead_on(
         queue_tasks_max: 50,
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),
+        priority_overtakes_max: 1,
         on_failure: crate::OnFailure { command: None, retries: 2 },
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: 2, members: Vec::new() })).1,
         absent: tokio::sync::watch::channel(Default::default()).1,

@@ -60,6 +60,7 @@ pub(super) fn options(hosts: String) -> Options {
         queue_tasks_max: 100_000,
         payload_inline_max: 4_096,
         priority_ageing: Duration::from_secs(60),
+        priority_overtakes_max: 1,
         on_failure: Default::default(),
         levels: watch::channel(Default::default()).1,
         absent: watch::channel(Default::default()).1,

@@ -36,6 +36,8 @@ pub struct Settings {
     pub payload_inline_max: usize,
     /// The waiting time that is worth one priority level.
     pub priority_ageing: Duration,
+    /// The limit on consecutive starts that overtake a higher priority; zero for none.
+    pub priority_overtakes_max: u32,
     /// The default failure hook.
     pub on_failure: OnFailure,
     /// The feature levels of the cluster and its members.

@@ -13,6 +13,7 @@
 //! | [`lock_order`] | Older tasks of other kinds that share a lock |
 //! | [`rates`] | Starts per period |
 //! | [`quotas`] | Waiting and running tasks per kind |
+//! | [`rivals`] | Tasks of a higher priority that need the same node or key |
 //! | [`demand`] | The slots that all of them allow worker tasks to use |
 //!
 //! **Invariant:** no field of [`StartConditions`] is stored. A new leader acquires the locks of the open
@@ -25,6 +26,7 @@ pub(crate) mod locks;
 pub(crate) mod quotas;
 mod rates;
 pub(crate) mod renames;
+pub(crate) mod rivals;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unique;

@@ -6,6 +6,7 @@ mod feature_levels;
 mod late_outcomes;
 mod placing;
 mod polling;
+mod priorities;
 mod queue_keys;
 mod retention;
 mod waiting_cost;

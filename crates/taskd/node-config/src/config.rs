@@ -134,6 +134,9 @@ pub struct Tasks {
     /// Waiting time that raises a task's effective priority by one point, to prevent starvation. Zero disables aging.
     #[serde(with = "crate::duration")]
     pub priority_ageing: Duration,
+    /// Maximum number of aged tasks that start in a row while a task of a higher priority could start instead.
+    /// Zero removes the limit. Only the leader's setting applies.
+    pub priority_overtakes_max: u32,
     /// Maximum offset between this node's wall clock and the coordination service's clock. A node with a larger offset becomes
     /// leader only if no other node can, because schedules use the leader's clock.
     #[serde(with = "crate::duration")]
@@ -263,6 +266,7 @@ impl Config {
                 workspace_retention_bytes: 10 << 30,
                 queue_tasks_max: 1_000_000,
                 priority_ageing: Duration::from_secs(60),
+                priority_overtakes_max: 1,
                 clock_offset_max: Duration::from_secs(10),
                 retention_count: 10_000,
                 retention_age: Duration::from_secs(24 * 60 * 60),

@@ -88,7 +88,8 @@ impl Queue {
             let next = self.flows.rounds.next(&share, now_ms);
             self.move_turn(id, next);
         }
-        self.leave_flow(first.into())
+        self.flows.by_task.remove(&first);
+        self.take_from_flow(id, first)
     }
 
     /// Moves the flow at `turn` to a later round if its key has already had its turn, or behind an older fifo
@@ -141,7 +142,7 @@ impl Queue {
         // Joining first keeps the class and the key's round alive.
         self.join_flow(share, to, place, task, |rounds, _| rounds.beside(turn));
         self.take_from_flow(id, place);
-        Some(self.flows.turn_of(place.into()))
+        self.flows.flows.get(self.flows.by_task.get(&place)?).map(|flow| flow.turn)
     }
 
     /// Removes the task at `place` from its flow, which keeps its turn. Returns `None` if the task is in no flow.
@@ -228,7 +229,10 @@ impl Queue {
         self.flows.by_turn.insert(to, id);
         if let Some((task, lane)) = self.tasks.remove(&from) {
             self.tasks.insert(to, (task, lane));
-            self.change_lane(lane, |tasks| tasks.remove(&from) & tasks.insert(to));
+            self.change_lane(lane, |tasks| {
+                tasks.remove(from);
+                tasks.insert(to, ());
+            });
         }
     }
 

@@ -115,6 +115,7 @@ pub struct Place {
     /// The round of a turn between fairness keys, from 1 on. Zero for the position of a single task.
     round: u64,
     order: u64,
+    priority: i32,
 }
 
 /// The aging time that is used if waiting must not compensate for a low priority, in milliseconds. No task ever waits that long.
@@ -127,12 +128,26 @@ impl Place {
         let point = i64::try_from(ageing.as_millis()).unwrap_or(NEVER_MS).min(NEVER_MS);
         let point = if point == 0 { NEVER_MS } else { point };
         let since = i64::try_from(since_ms).unwrap_or(i64::MAX).min(NEVER_MS - 1);
-        Self { rank: since.saturating_sub(i64::from(priority).saturating_mul(point)), round: 0, order }
+        Self {
+            rank: since.saturating_sub(i64::from(priority).saturating_mul(point)),
+            round: 0,
+            order,
+            priority,
+        }
+    }
+
+    /// Returns a position that precedes all others, with this priority.
+    pub(super) const fn before_all(priority: i32) -> Self {
+        Self { rank: i64::MIN, round: 0, order: 0, priority }
+    }
+
+    pub(super) const fn priority(self) -> i32 {
+        self.priority
     }
 
     /// Returns the position of a turn with the same rank. `order` sorts the turns of one round.
     pub(super) const fn in_round(self, round: u64, order: u64) -> Self {
-        Self { rank: self.rank, round, order }
+        Self { round, order, ..self }
     }
 
     pub(super) const fn round(self) -> u64 {
@@ -154,12 +169,6 @@ pub(super) struct TaskPlace {
 
 impl TaskPlace {
     pub(super) const MIN: Self = Self { rank: i64::MIN, order: 0 };
-}
-
-impl From<TaskPlace> for Place {
-    fn from(TaskPlace { rank, order }: TaskPlace) -> Self {
-        Self { rank, round: 0, order }
-    }
 }
 
 #[cfg(test)]

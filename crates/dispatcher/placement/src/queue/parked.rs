@@ -1,10 +1,11 @@
 //! Parked classes, indexed by the nodes that could make room for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Unbounded};
 
 use super::ClassId;
 use super::need::{Label, Place};
+use super::ranked::{ByPriority, Front};
 
 /// The index entry of a class of tasks for which no node has room.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +25,9 @@ pub(super) struct ParkedClasses {
     possible: ByLabel,
     /// Classes that no node could run even if all of its slots were free. They wait until a node's capabilities change.
     impossible: ByLabel,
+    /// The first task of the highest priority of each class in `possible`. Empty while the queue has one
+    /// priority.
+    tops: BTreeMap<Label, BTreeSet<ByPriority>>,
 }
 
 impl ParkedClasses {
@@ -31,10 +35,22 @@ impl ParkedClasses {
         self.side(parked).entry(parked.label.clone()).or_default().insert(place, class);
     }
 
-    pub(super) fn remove(&mut self, parked: &Parked, place: Place) {
+    pub(super) fn insert_top(&mut self, parked: &Parked, top: Place) {
+        if parked.possible {
+            self.tops.entry(parked.label.clone()).or_default().insert(ByPriority(top));
+        }
+    }
+
+    pub(super) fn remove(&mut self, parked: &Parked, front: Front) {
+        if let Some(tops) = self.tops.get_mut(&parked.label) {
+            tops.remove(&ByPriority(front.top));
+            if tops.is_empty() {
+                self.tops.remove(&parked.label);
+            }
+        }
         let side = self.side(parked);
         if let Some(classes) = side.get_mut(&parked.label) {
-            classes.remove(&place);
+            classes.remove(&front.first);
             if classes.is_empty() {
                 side.remove(&parked.label);
             }
@@ -50,6 +66,17 @@ impl ParkedClasses {
         let found =
             labels.iter().filter_map(|label| self.possible.get(label)?.range((from, Unbounded)).next());
         found.min().map(|(place, class)| (*place, *class))
+    }
+
+    /// Returns the first task of the highest priority of each class that waits for a slot on a node with this
+    /// label, by descending priority.
+    pub(super) fn tops(&self, label: &Label) -> impl Iterator<Item = Place> {
+        self.tops.get(label).into_iter().flatten().map(|top| top.0)
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) const fn all_tops(&self) -> &BTreeMap<Label, BTreeSet<ByPriority>> {
+        &self.tops
     }
 
     /// Returns the classes that no node could run so far, but that a node with these labels may be able to run.

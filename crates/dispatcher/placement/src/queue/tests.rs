@@ -15,7 +15,7 @@ impl Queue {
                     heads.push(head.task.as_u128());
                     deal(self, &head);
                 }
-                Next::Limit(limit) => self.admit(limit),
+                Next::Limit(limit) => self.admit(&limit),
                 Next::Node(node) => self.offer(&node, every(), |_| true),
             }
             self.check();
@@ -81,7 +81,7 @@ fn tasks_come_by_priority_then_submission_and_classes_do_not_block_each_other() 
         _ => start(queue, head),
     });
     assert_eq!(heads, [5, 2, 3, 1, 6]);
-    assert_eq!((queue.len(), queue.ahead(strict(0, 4), 10)), (2, 1));
+    assert_eq!((queue.len(), queue.ahead(strict(0, 4), 1, 10)), (2, 1));
     assert_eq!(queue.remove(strict(7, 7)), None);
 }
 

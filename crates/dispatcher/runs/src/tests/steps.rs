@@ -156,6 +156,23 @@ fn a_pause_delays_the_timeout_and_waiting_runs_start_by_priority() {
 }
 
 #[test]
+fn aged_runs_take_turns_with_urgent_ones_for_a_limit() {
+    let job = Job { steps: vec![step("a", &[])], concurrency: Some(1), ..Job::default() };
+    let mut leader = Leader::new(workload(job));
+    leader.core().engine.internals().settings.priority_ageing = Duration::from_millis(100);
+    let aged = [(); 5].map(|()| leader.submit(call()));
+    leader.pass(2_000);
+    let [cancelled, first, second] = [(); 3].map(|()| leader.submit(TaskSpec { priority: 1, ..call() }));
+    leader.pass(100);
+    let now = leader.cluster.now();
+    leader.core().engine.cancel_task(now, cancelled).unwrap();
+    for run in [aged[0], aged[1], first, aged[2], second, aged[3], aged[4]] {
+        assert_eq!(leader.task(run).state(), TaskState::Running);
+        leader.exit("a", 0, None);
+    }
+}
+
+#[test]
 fn a_retry_repeats_a_step_whose_result_found_no_room() {
     let mut steps = Vec::from_iter((0..9).map(|n| step(&format!("large{n}"), &[])));
     steps.extend([step("a", &[]), step("b", &[("a", Success)])]);

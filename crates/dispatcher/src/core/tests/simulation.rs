@@ -138,6 +138,8 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now,
         queue_tasks_max: 100_000,
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),
+        // The placement model orders by rank alone.
+        priority_overtakes_max: 0,
         on_failure: crate::OnFailure { command: None, retries: 0 },
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: setup.level, members: Vec::new() })).1,
         absent: tokio::sync::watch::channel(Default::default()).1,

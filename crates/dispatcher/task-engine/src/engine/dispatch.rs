@@ -3,7 +3,7 @@
 //! A pass over the queue examines new tasks, and those that wait for a node or a limit that may have room again.
 //! [`Queue`](placement::Queue) determines which task is next.
 
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Included, Unbounded};
 use std::time::Duration;
 
 use attempts::{Open, Sent, attempt_id};
@@ -18,10 +18,20 @@ use super::Engine;
 use crate::dependencies::is_released_by_old_result;
 use crate::effect::Effect;
 use crate::start_conditions::quotas::kind_exhausted;
+use crate::start_conditions::rivals;
 use crate::values::starts::need_of;
 
 /// Number of steps after which an assignment pass yields, so that other requests are not delayed.
 const STEPS_MAX: usize = 4_096;
+
+/// What a task that waits for no lock, limit or rate does with its turn.
+enum Action {
+    /// Reserves a node until it has enough free slots.
+    Reserve(NodeId),
+    /// Starts on a node. `older` is a task of another kind that shares a lock and uses the turn instead, with
+    /// its own node.
+    Start { node: NodeId, older: Option<(TaskId, NodeId)> },
+}
 
 impl Engine {
     /// Handles due work, then assigns free slots to waiting tasks. Call this only while this node is certain to be the leader.
@@ -56,7 +66,7 @@ impl Engine {
             }
             match self.queue.peek() {
                 Some(Next::Task(head)) => self.try_head(now, head),
-                Some(Next::Limit(limit)) => self.queue.admit(limit),
+                Some(Next::Limit(limit)) => self.queue.admit(&limit),
                 Some(Next::Node(node)) => self.offer(&node),
                 None => return false,
             }
@@ -81,7 +91,7 @@ impl Engine {
         for (node, (place, class)) in reserved {
             queue.due(class);
             if let Some(runner) = fleet.get(&node) {
-                queue.open(&node, runner.labels(), Excluded(place));
+                queue.open(&node, runner.labels(), Included(place));
             }
         }
         for node in fleet.take_opened() {
@@ -101,50 +111,100 @@ impl Engine {
     }
 
     /// Assigns the first task of a class to a node, or records what the class waits for. A class is a group of tasks with the
-    /// same node requirements.
-    fn try_head(&mut self, now: Now, head: Head) {
-        let Head { class, need, place, task } = head;
-        if self.db.get(task).is_some_and(|task| is_released_by_old_result(&self.db, task)) {
-            return self.check_dependencies_again(now, task);
+    /// same node requirements. A task of a higher priority that has been overtaken too often goes first.
+    fn try_head(&mut self, now: Now, mut head: Head) {
+        let first = head.place;
+        let Some(mut action) = self.check_head(now, &head) else { return };
+        let overtakes_max = self.settings.priority_overtakes_max;
+        if overtakes_max > 0
+            && self.queue.may_have_rival(first)
+            && let Action::Start { older: Some((_, node)), .. } | Action::Start { node, older: None } =
+                &action
+            && let Some(rival) = rivals::find(&mut self.queue, &self.db, &self.fleet, &head, node)
+        {
+            // If the rival cannot start, the next step searches for another one.
+            let Some(rivals_action) = self.check_head(now, &rival) else { return };
+            if !self.queue.overtake(first, rival.place, overtakes_max) {
+                head = rival;
+                action = rivals_action;
+            }
         }
-        let free = self.fleet.best(&need, None).cloned();
-        let gathers = if free.is_none() { self.fleet.nearest(&need).cloned() } else { None };
+        let (node, older) = match action {
+            Action::Reserve(node) => {
+                // A rival reserves at the position of the task that it displaces, which the next pass examines again.
+                self.fleet.reserve(&node, first, head.class);
+                return self.queue.gather(head.class);
+            }
+            Action::Start { node, older } => (node, older),
+        };
+        if older.is_none()
+            && let Some(limit) = self.hold_reboot(now, head.task, &node)
+        {
+            return self.queue.set_aside(head.place, limit);
+        }
+        self.queue.use_turn(first, head.place);
+        if let Some((older, node)) = older
+            && let Some(place) = self.db.get(older).map(|task| self.place(task))
+            && self.queue.remove(place).is_some()
+        {
+            self.assign(now, older, node);
+        } else if let Some(id) = self.queue.start(head.place, now.wall_ms) {
+            self.assign(now, id, node);
+        }
+        // The task may have exhausted a limit that a task with a reserved node needs.
+        self.dispatch_due |= self.fleet.is_gathering();
+    }
+
+    /// Checks the conditions of a queued task, and selects its node. If the task has to wait, records that in
+    /// the queue and returns `None`.
+    fn check_head(&mut self, now: Now, head: &Head) -> Option<Action> {
+        let Head { class, ref need, place, task } = *head;
+        if self.db.get(task).is_some_and(|task| is_released_by_old_result(&self.db, task)) {
+            self.check_dependencies_again(now, task);
+            return None;
+        }
+        let free = self.fleet.best(need, None).cloned();
+        let gathers = if free.is_none() { self.fleet.nearest(need).cloned() } else { None };
         if free.is_none() && gathers.is_none() {
-            return self.queue.park(class, self.fleet.parking(&need));
+            self.queue.park(class, self.fleet.parking(need));
+            return None;
         }
         if let Some(limit) = kind_exhausted(&self.fleet, &need.kind) {
-            return self.queue.hold(place, limit);
+            self.queue.hold(place, limit);
+            return None;
         }
         if let Some(limit) = self.log_space.hold(&self.db, task) {
-            return self.queue.set_aside(place, limit);
+            self.queue.set_aside(place, limit);
+            return None;
         }
         if self.await_repeated_input(now, task) {
-            return;
+            return None;
         }
         let stored = self.db.get(task);
         let rules = stored.map(|task| task.spec.rules());
-        if let Some(stored) = stored
-            && let Some(limit) = self.start_conditions.hold(now, &self.db, &self.jobs, stored)
-        {
-            return self.queue.set_aside(place, limit);
-        }
-        if let Some((lock, _)) = stored.and_then(|task| self.suspects.reserved_lock(task)) {
-            return self.queue.set_aside(place, lock.clone());
+        let held = stored.and_then(|task| {
+            let limit = self.start_conditions.hold(now, &self.db, &self.jobs, task);
+            limit.or_else(|| self.suspects.reserved_lock(task).map(|(lock, _)| lock.clone()))
+        });
+        if let Some(limit) = held {
+            self.queue.set_aside(place, limit);
+            return None;
         }
         let rate = stored.and_then(Task::rate);
         let limits = rules.into_iter().flat_map(|rules| rules.limits.iter().cloned());
         let limits = limits.chain(rate.map(|(key, rate)| queue_limit(key, rate)));
         if self.queue.follow_older(place, limits) || self.queue.defer(place, now.wall_ms) {
-            return;
+            return None;
         }
         if let Some(node) = gathers {
-            self.fleet.reserve(&node, place, class);
-            return self.queue.gather(class);
+            return Some(Action::Reserve(node));
         }
-        if rules.is_some_and(|rules| !rules.limits.is_empty()) && self.yield_to_older(now, task) {
-            return;
-        }
-        let stored = self.db.get(task);
+        let has_limits = rules.is_some_and(|rules| !rules.limits.is_empty());
+        let older = has_limits.then(|| self.start_conditions.older_lock_user(&self.db, &self.fleet, task));
+        let older = older.flatten().and_then(|older| {
+            let node = self.fleet.best(&need_of(&self.db, older), None)?;
+            self.log_space.hold(&self.db, older.id()).is_none().then(|| (older.id(), node.clone()))
+        });
         let placement = stored.and_then(|task| task.spec.rules().placing.as_deref());
         let preferences =
             placement.filter(|placement| placement.spread.is_some() || !placement.prefer.is_empty());
@@ -153,47 +213,19 @@ impl Engine {
             // Workers that have not declined such a task come first. Ties are random, because that record is bounded.
             let declined_at = |name: &NodeId| self.workers.get(name)?.declined_at(&task.spec);
             self.fleet
-                .with_place(&need)
+                .with_place(need)
                 .min_by_key(|name| (declined_at(name), self.rng.random::<u32>()))
                 .cloned()
         } else if let Some(worker) = self.workers.affinity(task)
-            && self.fleet.is_among_best(worker, &need, preferences)
+            && self.fleet.is_among_best(worker, need, preferences)
         {
             Some(worker.clone())
         } else if preferences.is_some() {
-            self.fleet.best(&need, preferences).cloned()
+            self.fleet.best(need, preferences).cloned()
         } else {
             free
         };
-        if stored.is_some_and(Task::reboots)
-            && let Some(node) = &node
-            && let Some(limit) = self.hold_reboot(now, task, node)
-        {
-            return self.queue.set_aside(place, limit);
-        }
-        if let Some(node) = node
-            && let Some(id) = self.queue.start(place, now.wall_ms)
-        {
-            self.assign(now, id, node);
-            // The task may have exhausted a limit that a task with a reserved node needs.
-            self.dispatch_due |= self.fleet.is_gathering();
-        }
-    }
-
-    /// Starts an older task of another kind that shares a lock with `id`, if it can start now. Returns
-    /// true if so.
-    fn yield_to_older(&mut self, now: Now, id: TaskId) -> bool {
-        let Some(task) = self.start_conditions.older_lock_user(&self.db, &self.fleet, id) else {
-            return false;
-        };
-        let older = task.id();
-        let place = self.place(task);
-        let Some(node) = self.fleet.best(&need_of(&self.db, task), None).cloned() else { return false };
-        let starts = self.log_space.hold(&self.db, older).is_none() && self.queue.remove(place).is_some();
-        if starts {
-            self.assign(now, older, node);
-        }
-        starts
+        Some(Action::Start { node: node?, older })
     }
 
     /// Creates an attempt of a waiting task on a node that has room for it.

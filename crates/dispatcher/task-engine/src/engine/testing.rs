@@ -89,6 +89,7 @@ pub fn settings() -> Settings {
         queue_tasks_max: 100_000,
         payload_inline_max: 64,
         priority_ageing: Duration::from_secs(60),
+        priority_overtakes_max: 1,
         on_failure: Default::default(),
         levels: watch::channel(Default::default()).1,
         absent: watch::channel(Default::default()).1,

@@ -26,11 +26,13 @@ struct RandomCluster {
 }
 
 impl RandomCluster {
-    fn new() -> Self {
+    fn new(overtakes_max: u32) -> Self {
         let nodes = (0..NODES).map(|n| {
             capacity(1 + n as u32, &KINDS, &[("node", &n.to_string()), ("zone", &(n % 2).to_string())])
         });
-        Self { cluster: Cluster::new(nodes), assigned: 0, gathered: 0 }
+        let mut cluster = Cluster::new(nodes);
+        cluster.core.engine.internals().settings.priority_overtakes_max = overtakes_max;
+        Self { cluster, assigned: 0, gathered: 0 }
     }
 
     /// Decodes two random bytes into a task.
@@ -161,7 +163,17 @@ proptest! {
     fn each_pass_assigns_what_one_would_that_looks_at_everything(
         steps in prop::collection::vec(any::<(u8, u8, u8)>(), 20..200)
     ) {
-        let mut cluster = RandomCluster::new();
+        let mut cluster = RandomCluster::new(0);
+        for step in steps {
+            cluster.step(step);
+        }
+    }
+
+    #[test]
+    fn the_bound_on_overtaking_strands_no_task(
+        steps in prop::collection::vec(any::<(u8, u8, u8)>(), 20..200)
+    ) {
+        let mut cluster = RandomCluster::new(1);
         for step in steps {
             cluster.step(step);
         }
@@ -171,7 +183,7 @@ proptest! {
 /// Guards the property test above, which would be vacuous in a cluster in which no task waits.
 #[test]
 fn the_compared_cluster_is_busy() {
-    let mut cluster = RandomCluster::new();
+    let mut cluster = RandomCluster::new(0);
     let mut bits = 0x9e37_79b9_7f4a_7c15_u64;
     let steps = sized(1_500, 3_000);
     for _ in 0..steps {

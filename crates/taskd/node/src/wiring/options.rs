@@ -247,6 +247,7 @@ impl Resources {
             }),
             queue_tasks_max: tasks.queue_tasks_max,
             priority_ageing: tasks.priority_ageing,
+            priority_overtakes_max: tasks.priority_overtakes_max,
             on_failure: dispatcher::OnFailure {
                 command: tasks.on_failure.clone().filter(|command| !command.is_empty()),
                 retries: tasks.on_failure_retries,

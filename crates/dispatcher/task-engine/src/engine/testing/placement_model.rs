@@ -111,14 +111,20 @@ fn asks_the_same(one: &TaskSpec, other: &TaskSpec) -> bool {
 }
 
 /// Dispatches, and checks that the assignments are exactly those of the model. Returns their number.
+///
+/// The model orders by rank alone. If overtaking is bounded, the check is that no startable task remains.
 pub fn dispatch(engine: &mut Engine, now: Now) -> usize {
     engine.catch_up(now);
-    let expected = expected(engine);
+    let by_rank = (engine.settings.priority_overtakes_max == 0).then(|| expected(engine));
     let before: BTreeSet<AttemptId> = engine.attempts().iter().map(|(id, _)| id).collect();
     assert!(!engine.assign_waiting(now), "the pass comes to its end");
     let new = engine.attempts().iter().filter(|(id, _)| !before.contains(id));
     let assigned: Places = new.map(|(id, open)| (id.task, open.node.clone())).collect();
-    assert_eq!(assigned, expected);
+    match by_rank {
+        Some(expected) => assert_eq!(assigned, expected),
+        None if engine.fleet().is_gathering() => {}
+        None => assert_eq!(expected(engine), Places::new()),
+    }
     engine.queue().check();
     assigned.len()
 }
