@@ -29,8 +29,8 @@ use proto::worker::{
 use proto::{AttemptId, TaskId};
 
 use self::ended::{Ended, declined_end, failed_end, plain_end, unavailable_end};
-pub(crate) use self::running::{REPORT_INTERVAL, lease_margin};
 use self::running::{Lease, Limits, Mark, Running, Upload, UploadLease};
+pub(crate) use self::running::{REPORT_INTERVAL, lease_margin};
 use crate::budget::{Budget, REPORT_BYTES_MAX, end_bytes};
 use crate::context::Shared;
 use crate::declines::Declines;
