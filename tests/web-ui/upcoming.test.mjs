@@ -70,3 +70,29 @@ test("a schedule shows that its run waits for a slot", { skip: !real }, async (c
   await page.locator(".waiting").waitFor({ state: "detached" });
   assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
 });
+
+test("a schedule shows that its app no longer declares it", { skip: !real }, async (context) => {
+  const task = { kind: "shop.digest", worker: true };
+  const { page, call } = await withSchedules(context, { "shop-weekly": { cron: "@yearly", task } });
+  const worker = { name: "w", kinds: [task.kind], slots: 0, app: { name: "shop" } };
+  let seq = 0;
+  const sync = (fields) =>
+    call("POST", `workers/${"5c".repeat(16)}/sync`, { ...worker, seq: ++seq, ...fields });
+  await sync();
+  let isConnected = true;
+  const connection = (async () => {
+    while (isConnected) await sync({ wait_ms: 500 });
+    await sync({ leaving: true });
+  })();
+  try {
+    await page.reload();
+    await page.locator("tr", { hasText: "undeclared" }).getByRole("link", { name: "shop-weekly" }).click();
+    await page.locator(".undeclared", { hasText: /no connected worker of the app shop/ }).waitFor();
+    assert.deepEqual(await unfit(page), []);
+  } finally {
+    isConnected = false;
+    await connection;
+  }
+  await page.locator(".undeclared").waitFor({ state: "detached" });
+  assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
+});

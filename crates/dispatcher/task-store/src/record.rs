@@ -289,6 +289,7 @@ mod tests {
     fn a_schedule_is_no_task_to_a_release_that_knows_of_tasks_alone() {
         let schedule = Schedule {
             backfill: None,
+            declaration: None,
             name: "nightly".parse().expect("valid"),
             id: ScheduleId::from_u128(7),
             revision: 3,

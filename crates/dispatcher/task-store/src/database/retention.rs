@@ -425,6 +425,7 @@ mod tests {
         for name in &names {
             db.insert_schedule(Schedule {
                 backfill: None,
+                declaration: None,
                 name: name.clone(),
                 id: ScheduleId::from_u128(7),
                 revision: 1,
