@@ -848,18 +848,19 @@ def test_beat_scheduler_can_be_a_class(other: Site, monkeypatch: pytest.MonkeyPa
     assert (bool(cluster.app._schedules), warn.called) == (not is_custom, not is_custom)
 
 
-def test_a_batched_task_stops_the_worker(other: Site) -> None:
+def test_a_batched_task_receives_one_request(other: Site) -> None:
     (other.directory / "batched.py").write_text(
         "import celery\n"
         "class Batches(celery.Task):\n"
         "    def Strategy(self, *_): ...\n"
-        "@celery.shared_task(base=Batches, flush_every=10)\n"
-        "def count(requests): ...\n"
+        "    def flush(self, requests): self._pool.apply_async(self, (requests,))\n"
+        "@celery.shared_task(base=Batches, flush_every=10, bind=True)\n"
+        "def count(self, requests):\n"
+        "    self.backend.mark_as_done(requests[0].id, [each.args for each in requests])\n"
     )
     worker = other.start(settings={"imports": ["batched"]})
-    assert worker.wait() == 1
-    assert "the task batched.count uses celery-batches" in worker.output()
-    assert "Traceback" not in worker.output()
+    assert shop.app.send_task("batched.count", (1, 2)).get(timeout=DEADLINE_S) == [[1, 2]]
+    assert "each batch of batched.count has one request" in worker.output()
 
 
 def test_a_late_tick_expires_like_the_latest_skipped_one() -> None:

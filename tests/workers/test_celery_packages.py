@@ -31,6 +31,28 @@ result = chord([accumulate.s(1, index=0), accumulate.s(2, index=0)], accumulate.
 print(result.get(timeout=60), TaskResult.objects.get(task_id=result.id).status)
 """
 
+# A negative number is repeated as the manual of celery-batches describes.
+CLICKS = """
+import time, celery, celery_batches
+app = celery.Celery("clicks", backend="taskd_worker.celery:Backend")
+app.conf.broker_transport = "taskd_worker.celery:Transport"
+celery.signals.task_postrun.connect(lambda **_: None, weak=False)
+
+@app.task(base=celery_batches.Batches, flush_every=100, flush_interval=600, time_limit=2)
+def invert(requests):
+    for request in requests:
+        time.sleep(request.kwargs.get("sleep", 0))
+        if (number := request.args[0]) < 0:
+            invert.apply_async((-number,), task_id=request.id)
+        else:
+            app.backend.mark_as_done(request.id, 1 / number, request=request)
+
+def main():
+    for result in [invert.delay(2), invert.delay(0), invert.delay(-4), invert.delay(1, sleep=600)]:
+        result.get(timeout=60, propagate=False)
+        print(result.state, repr(result.result))
+"""
+
 
 class Mailroom:
     def __init__(
@@ -98,18 +120,19 @@ def test_django_post_office_with_the_database_scheduler_and_backend(
 
 
 @pytest.mark.long
-def test_celery_batches_is_rejected_at_startup(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_celery_batches(stack: contextlib.ExitStack, tmp_path: Path, taskd: Path) -> None:
     python = virtual_env("celery-batches", "celery==5.6.3", "celery-batches==0.11")
-    (tmp_path / "clicks.py").write_text(
-        "import celery, celery_batches\n"
-        "app = celery.Celery()\n"
-        "app.conf.broker_transport = 'taskd_worker.celery:Transport'\n"
-        "@app.task(base=celery_batches.Batches)\n"
-        "def count(requests): ...\n"
-    )
+    (tmp_path / "clicks.py").write_text(CLICKS)
+    node = single_node(taskd, tmp_path, short_fence(4))
+    stack.callback(node.close)
     command: list[str | Path] = [python, "-m", "taskd_worker", "run", "--celery", "clicks"]
-    env = {"PYTHONPATH": PYTHONPATH, "TASKD_URL": f"unix:{tmp_path}/absent.sock"}
+    env = {"PYTHONPATH": PYTHONPATH, "TASKD_URL": node.url}
     worker = Process(command, tmp_path / "worker.log", env=env)
     stack.callback(worker.close)
-    assert worker.wait() == 1
-    assert "the task clicks.count uses celery-batches" in worker.output()
+    assert run([python, "-c", "import clicks; clicks.main()"], tmp_path, env).splitlines() == [
+        "SUCCESS 0.5",
+        "FAILURE ZeroDivisionError('division by zero')",
+        "SUCCESS 0.25",
+        "FAILURE TimeLimitExceeded(2)",
+    ]
+    assert "each batch of clicks.invert has one request" in worker.output()

@@ -31,7 +31,17 @@ from .._encoding import json as _json
 from .._errors import Fail, Interrupted, RequestError
 from .._execution import End, describe_error
 from .._handler import Declined
-from . import _codec, _delivery, _options, _propagation, _publishing, _revocation, _states, _vacancies
+from . import (
+    _batches,
+    _codec,
+    _delivery,
+    _options,
+    _propagation,
+    _publishing,
+    _revocation,
+    _states,
+    _vacancies,
+)
 from ._cluster import Cluster, now_ms
 from ._delivery import Delivery
 from ._message import Message
@@ -200,6 +210,8 @@ class Consumer:
         fields = {**request.request_dict, "is_eager": False, **(request._payload[2] or {})}
         try:
             with soft_limit(soft, expire) if soft else nullcontext():
+                if _batches.is_batched(task):
+                    return _batches.run(task, request)
                 # This also reports a failure if an errback or a hook raises an exception.
                 returned, info, runtime, text = trace.trace_task(
                     task, request.id, request.args, request.kwargs, fields

@@ -170,12 +170,6 @@ def _check(app: Any) -> None:
             'rpc:// needs a broker: set result_backend to "taskd_worker.celery:Backend"'
         )
     for name, task in app.tasks.items():
-        if _unsupported.is_batched(task):
-            raise ImproperlyConfigured(
-                f"the task {name} uses celery-batches, which taskd does not support, because a worker "
-                "receives one message at a time: remove the base class Batches and handle a single call, "
-                "or store the items and process them in a periodic task"
-            )
         try:
             _options.check(app, task)
         except (LookupError, TypeError, ValueError) as error:

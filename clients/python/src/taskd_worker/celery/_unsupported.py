@@ -12,6 +12,7 @@ from celery.bin.worker import worker
 from celery.worker.control import Panel
 
 from ._backend import Backend
+from ._batches import is_batched
 from ._cluster import OPTIONS
 from ._loader import Loader, uses_taskd
 
@@ -74,11 +75,6 @@ def has_green_pool(app: Any) -> bool:
     return any(name in str(app.conf.worker_pool) for name in ("gevent", "eventlet"))
 
 
-def is_batched(task: Any) -> bool:
-    """Returns true for a task of celery-batches, or of a copy of the former `celery.contrib.batches`."""
-    return bool(task.Strategy != Task.Strategy) and hasattr(task, "flush_every")
-
-
 def warnings(app: Any, pool: str | None) -> Iterator[str]:
     """Call this before `worker_init`, at which Celery's own integrations connect to further signals."""
     settings = {**_SETTINGS, **(_BACKEND_SETTINGS if isinstance(app.backend, Backend) else {})}
@@ -117,5 +113,7 @@ def warnings(app: Any, pool: str | None) -> Iterator[str]:
             if other.conf.broker_url not in (None, "memory://") and not uses_taskd(other):
                 yield f"{other.main} uses another broker: set CELERY_LOADER=taskd_worker.celery:Loader"
     for name, task in app.tasks.items():
-        if task.Strategy != Task.Strategy:
+        if is_batched(task):
+            yield f"each batch of {name} has one request: flush_every and flush_interval have no effect"
+        elif task.Strategy != Task.Strategy:
             yield f"taskd-worker does not use the Strategy of {name}"
