@@ -47,7 +47,7 @@ def test_an_invalid_argument_is_named(value: Any, problem: str) -> None:
         ),
         (lambda: shop.echo.submit_many(["ab"]), "one tuple of arguments per task"),
         (lambda: shop.add.using(retry=1), "did you mean 'retries'?"),
-        (lambda: shop.add.using(slots=0), "invalid slots 0: expected an integer from 1 to 4096"),
+        (lambda: shop.add.using(slots=0), "invalid slots 0: expected an integer from 1 to 100000"),
         (lambda: shop.add.using(fifo="no"), "invalid fifo 'no'"),
         (lambda: App("a").workflow(slots=2, name="w")(lambda flow: None), "cannot have the option slots"),
         (lambda: App("a").workflow(fifo=True, name="w")(lambda flow: None), "cannot have the option fifo"),

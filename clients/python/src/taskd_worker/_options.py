@@ -75,8 +75,8 @@ _ATTEMPT_OPTIONS = {
 }
 _RATE = re.compile(r"[1-9]\d*/\S.*", re.ASCII)
 
-# The largest worker that the protocol permits.
-_SLOTS_MAX = 4096
+# The cluster's limit on the slots of a task.
+_SLOTS_MAX = 100_000
 
 
 class Template:
