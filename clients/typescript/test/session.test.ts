@@ -140,6 +140,13 @@ it("interrupts a long wait for new progress, and then waits briefly instead", as
   session.report("a.1", { percent: 100 });
   session.report("a.1", { checkpoint: "1" });
   await expectNoSync();
+
+  // A slow leader receives no additional request.
+  nowMs += 3000;
+  session.report("a.1", { percent: 0 });
+  await expectNoSync();
+  last.respond();
+  assert.deepEqual((await expectSync(["a"], [], true)).percents, [0]);
 });
 
 it("reports a large batch in halves, which then alternate", async (t) => {

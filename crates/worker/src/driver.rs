@@ -270,7 +270,9 @@ impl Driver {
                     || self.lingers_above.is_some_and(|count| self.attempts.running() <= count)
             }
             Some(pending) => {
-                let delays_report = pending.wait > REPORT_INTERVAL && self.reported_at > Some(pending.sent);
+                // Replacing a request that is almost due, or late, would only postpone the renewal.
+                let delays_report = self.reported_at > Some(pending.sent)
+                    && now + REPORT_INTERVAL < pending.sent + pending.wait;
                 pending.waits
                     && (self.attempts.unacknowledged() > pending.ends
                         || self.is_leaving() != pending.leaving

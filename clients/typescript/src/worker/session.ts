@@ -94,8 +94,8 @@ export class Session implements PoolListener {
   #progressTimer: NodeJS.Timeout | undefined;
   /** The time of the latest change of progress, according to `performance.now`. */
   #progressAt = -Infinity;
-  /** The time for which the latest request may wait. */
-  #waitMs = 0;
+  /** The time at which the wait of the latest request ends, according to `performance.now`. */
+  #waitEndsAt = 0;
   #immediate: NodeJS.Immediate | undefined;
   #offered: Offer = { slots: 0, decisionSlots: undefined };
   #offeredVersions: Versions | undefined;
@@ -133,7 +133,8 @@ export class Session implements PoolListener {
   report(key: string, report: Report): void {
     if (!this.#ledger.report(key, report)) return;
     this.#progressAt = performance.now();
-    if (this.#phase === "waiting" && this.#waitMs > PROGRESS_WAIT_MS)
+    // Interrupting a request that is almost due, or late, would only postpone the renewal of the lease.
+    if (this.#phase === "waiting" && this.#progressAt + PROGRESS_WAIT_MS < this.#waitEndsAt)
       this.#progressTimer ??= setTimeout(() => void this.#sync(false), PROGRESS_NOTICE_MS);
   }
 
@@ -270,7 +271,7 @@ export class Session implements PoolListener {
     const expectsProgress = holding.length > 0 && performance.now() - this.#progressAt < PROGRESS_ACTIVE_MS;
     const waitMsMax = expectsProgress ? PROGRESS_WAIT_MS : WAIT_MS_MAX;
     const waitMs = waits ? Math.min(waitMsMax, Math.floor(leaseMs / 5)) : 0;
-    this.#waitMs = waitMs;
+    this.#waitEndsAt = performance.now() + waitMs;
     this.#phase = waits ? "waiting" : "requesting";
     this.#offered = this.#offer();
     this.#offeredVersions = this.#pool.versions;
