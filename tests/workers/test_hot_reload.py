@@ -28,7 +28,7 @@ mail.onFailure(() => {});
 export const order = app.workflow("order", (flow) => flow.run("mail", mail.step()));
 app.schedule("digest", "0 8 * * *", mail.step());
 """
-OTHER = 'import { app } from "./app.js";\napp.task("mail", () => "other");\n'
+OTHER = 'import { define } from "./app.js";\ndefine("mail", () => "other");\n'
 # Test mode runs the handler that the app has registered, and not that of the imported task.
 ROUTE = """
 import { app } from "../../lib/app.js";
@@ -130,9 +130,9 @@ class Project:
     def log(self) -> str:
         return self._server.output()
 
-    def expect_rejection(self) -> None:
+    def expect_rejection(self, path: str = "/a") -> None:
         message = "the task shop.mail is already defined"
-        self._server.until("a rejection", lambda: message in self.get("/a") + self.log())
+        self._server.until("a rejection", lambda: message in self.get(path) + self.log())
 
 
 @pytest.mark.parametrize("app", APPS)
@@ -169,3 +169,16 @@ def test_production_build(
     project.run(f"{NEXT} build --{bundler}")
     project.serve(f"{NEXT} start --hostname 127.0.0.1")
     project.expect("hello first")
+
+
+@pytest.mark.parametrize("bundler", ["turbopack", "webpack"])
+def test_production_build_rejects_a_duplicate(
+    stack: contextlib.ExitStack, tmp_path: Path, workflow_node: Node, bundler: str
+) -> None:
+    project = Project(stack, tmp_path, workflow_node, "module")
+    project.write("lib/other.js", OTHER)
+    project.write("app/b/route.js", ROUTE.replace("GET() {", 'GET() { await import("../../lib/other.js");'))
+    project.run(f"{NEXT} build --{bundler}")
+    project.serve(f"{NEXT} start --hostname 127.0.0.1")
+    assert project.get("/a") == "queued: hello first"
+    project.expect_rejection("/b")

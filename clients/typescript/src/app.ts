@@ -317,7 +317,7 @@ export class App {
 
   /** Throws an error with the message `conflict` if `name` is taken, unless its module has been reloaded. */
   #claim(name: string, site: Site, conflict: string): void {
-    site.checkReplaces(this.#sites.get(name), conflict);
+    site.checkReplaces(this.#sites.get(name), this, conflict);
     this.#sites.set(name, site);
   }
 

@@ -1,8 +1,8 @@
 // Distinguishes a reloaded definition from a second definition with the same name.
 //
 // Development servers evaluate an edited module and its importers again, but retain the module that has the
-// app. They do not announce that, so the call stack has to show it. Doubtful cases count as reloads, because
-// a worker, which never reloads a module, rejects every duplicate.
+// app. They do not announce that, so the call stack has to show it. In development, doubtful cases count as
+// reloads, because a worker, which never reloads a module, rejects every duplicate.
 
 import { statSync } from "node:fs";
 import { findSourceMap } from "node:module";
@@ -16,6 +16,8 @@ import { IS_WORKER } from "./runtime.js";
 const WEBPACK_PREFIX = /^webpack(-internal)?:\/\/[^/]*\/(\([^/]*\)\/)?/;
 /** Matches the files that contain several modules, and whose names change. */
 const CHUNK = /[\\/]\.next[\\/]|\.hot-update\.js$/;
+/** Matches the scripts that are not the application's own. */
+const LIBRARY = /^node:|^ext:|[\\/]node_modules[\\/]/;
 
 /** Identifies the current run of synchronous code. */
 let currentTurn: object | undefined;
@@ -31,8 +33,10 @@ export class Site {
   /** The name and the hash of the evaluated code. */
   readonly #script: string;
   readonly #position: string;
-  /** True if Node.js has loaded the code as an ES module, which it evaluates only once. */
-  readonly #isNative: boolean;
+  /** True if no loader evaluates the statement again: it is in an ES module, or in a plain function. */
+  readonly #isFinal: boolean;
+  /** The scripts of the functions that the statement has called, if it is at the top level of its module. */
+  readonly #helpers: string | undefined;
   /** True if a bundler has started the module in this turn, and the module has not awaited anything. */
   readonly #isStarting: boolean;
   readonly #turn: object;
@@ -43,21 +47,28 @@ export class Site {
     const calls = captureCallSites(callee).filter((call) => !call.isAsync() && call.getLineNumber());
     // The direct caller can be a helper that several modules share.
     const body = calls.findIndex((call, index) => isModuleBody(call, calls[index + 1]));
-    const [call, loader] = body < 0 ? [calls[0]] : calls.slice(body);
-    const name = call?.getScriptNameOrSourceURL?.() ?? "";
+    const outermost = calls.findLast((call) => !LIBRARY.test(scriptOf(call))) ?? calls[0];
+    const [call, loader] = body < 0 ? [outermost] : calls.slice(body);
+    const name = call ? scriptOf(call) : "";
     this.#file = call && sourceFileOf(name, call);
     // Only V8 has the hash.
     this.#script = `${name} ${call?.getScriptHash?.()}`;
     this.#position = `${call?.getLineNumber()}:${call?.getColumnNumber()}`;
-    this.#isNative = name.startsWith("file:") && !call?.isEval();
+    // Only Node.js has the positions that distinguish a function from the body of a module.
+    const isFunction = body < 0 && call?.getEnclosingLineNumber?.() !== undefined && this.#file === name;
+    this.#isFinal = (name.startsWith("file:") || isFunction) && !call?.isEval();
+    this.#helpers = body < 0 ? undefined : calls.slice(0, body).map(scriptOf).join();
     this.#isStarting = loader !== undefined && !loader.getFileName()?.startsWith("node:");
     if (!currentTurn) void Promise.resolve().then(() => (currentTurn = undefined));
     this.#turn = currentTurn ??= {};
   }
 
-  /** Throws an error with `message`, unless this site can be a reloaded form of `earlier`. */
-  checkReplaces(earlier: Site | undefined, message: string): void {
-    if (!earlier || (!isWorker() && this.#mayReload(earlier))) return;
+  /** Throws an error with `message`, unless this site can be a reloaded form of `earlier` in `app`. */
+  checkReplaces(earlier: Site | undefined, app: object, message: string): void {
+    if (!earlier) return;
+    // Nothing is reloaded in production, but several bundles can add the same module to a global app.
+    const mayRepeat = isDevelopment() || (!(IS_WORKER in globalThis) && isGlobal(app));
+    if (mayRepeat && this.#mayReload(earlier)) return;
     throw new Error(earlier.#file ? `${message} in ${earlier.#file}` : message);
   }
 
@@ -65,16 +76,25 @@ export class Site {
   supersedes(earlier: Site): boolean {
     const isSameFile = this.#file !== undefined && this.#file === earlier.#file;
     const isRestarted = this.#isStarting && this.#turn !== earlier.#turn;
-    return !isWorker() && isSameFile && (this.#script !== earlier.#script || isRestarted);
+    return isSameFile && (this.#script !== earlier.#script || isRestarted);
+  }
+
+  /** Returns true if a top-level statement runs again, either after a reload or in a loop that awaits. */
+  repeats(earlier: Site): boolean {
+    return this.#helpers !== undefined && this.#helpers === earlier.#helpers && this.#runsAgain(earlier);
   }
 
   #mayReload(earlier: Site): boolean {
     // After an edit, the definition may also have moved to another file.
     if (this.supersedes(earlier) || earlier.#isEdited()) return true;
-    if (this.#turn === earlier.#turn) return false;
-    if (this.#file === undefined || earlier.#file === undefined) return true;
+    if (this.#file === undefined || earlier.#file === undefined) return this.#turn !== earlier.#turn;
     // An unchanged module is evaluated again when one of its imports has changed.
-    return !this.#isNative && this.#script === earlier.#script && this.#position === earlier.#position;
+    return this.#runsAgain(earlier);
+  }
+
+  #runsAgain(earlier: Site): boolean {
+    const isSame = this.#script === earlier.#script && this.#position === earlier.#position;
+    return isSame && !this.#isFinal && this.#turn !== earlier.#turn;
   }
 
   #isEdited(): boolean {
@@ -100,26 +120,53 @@ export class Hooks<H> {
   #entries: { hook: H; site: Site }[] = [];
 
   add(hook: H, site: Site): void {
-    this.#entries = [...this.#entries.filter((entry) => !site.supersedes(entry.site)), { hook, site }];
+    // In Vite, every import awaits, so only the hook's code distinguishes a reload from a loop.
+    const isOutdated = (old: { hook: H; site: Site }): boolean =>
+      site.supersedes(old.site) || (site.repeats(old.site) && String(hook) === String(old.hook));
+    if (isDevelopment()) this.#entries = this.#entries.filter((entry) => !isOutdated(entry));
+    this.#entries.push({ hook, site });
     this.list.splice(0, Infinity, ...this.#entries.map((entry) => entry.hook));
   }
 }
 
-function isWorker(): boolean {
-  return IS_WORKER in globalThis;
+function isDevelopment(): boolean {
+  return !(IS_WORKER in globalThis) && variable("NODE_ENV") !== "production";
+}
+
+function isGlobal(app: object): boolean {
+  // Reading the properties would run their getters.
+  return Reflect.ownKeys(globalThis).some(
+    (key) => Reflect.getOwnPropertyDescriptor(globalThis, key)?.value === app,
+  );
+}
+
+function variable(name: string): string | undefined {
+  try {
+    return process.env[name];
+  } catch {
+    // Deno can deny access to single variables.
+    return undefined;
+  }
+}
+
+function scriptOf(call: NodeJS.CallSite): string {
+  return call.getScriptNameOrSourceURL?.() ?? "";
 }
 
 function isModuleBody(call: NodeJS.CallSite, caller: NodeJS.CallSite | undefined): boolean {
   // Turbopack wraps each module in a function. Other loaders evaluate it as a script of its own.
   if (caller?.getFileName()?.endsWith("[turbopack]_runtime.js")) return true;
   const name = call.getFunctionName();
-  const isWholeScript = call.getEnclosingLineNumber?.() === 1 && call.getEnclosingColumnNumber() === 1;
+  // Vite uses the constructor of async functions, whose script begins with a parenthesis.
+  const columnMax = call.isEval() ? 2 : 1;
+  const isWholeScript =
+    call.getEnclosingLineNumber?.() === 1 && (call.getEnclosingColumnNumber() ?? Infinity) <= columnMax;
   return isWholeScript && (!name || name === "eval");
 }
 
 function sourceFileOf(script: string, call: NodeJS.CallSite): string | undefined {
   if (WEBPACK_PREFIX.test(script)) return script.replace(WEBPACK_PREFIX, "");
-  if (!CHUNK.test(script) && !process.env["NEXT_RUNTIME"]) return pathOf(script);
+  if (!CHUNK.test(script) && !variable("NEXT_RUNTIME")) return pathOf(script);
   const entry = findSourceMap(script)?.findEntry(
     (call.getLineNumber() ?? 1) - 1,
     (call.getColumnNumber() ?? 1) - 1,

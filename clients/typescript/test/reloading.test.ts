@@ -2,7 +2,7 @@
 // real development servers.
 
 import assert from "node:assert/strict";
-import { readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { it, type TestContext } from "node:test";
@@ -15,11 +15,15 @@ import { App, type Task } from "taskd-worker";
 import { pathOf, taskdWorker, temporaryDirectory } from "./support.js";
 
 const require = createRequire(import.meta.url);
+const AsyncFunction = (async () => {}).constructor as (code: string) => () => Promise<void>;
 let imports = 0;
 
 const LOADERS = {
   "ES modules": (path: string) => import(`${pathToFileURL(path).href}?${++imports}`),
   "a bundler": (path: string) => compileFunction(readFileSync(path, "utf8"), [], { filename: path })(),
+  // Like Vite, which awaits each import.
+  "a module runner": (path: string) =>
+    AsyncFunction(`await null;\n${readFileSync(path, "utf8")}\n//# sourceURL=${path}`)(),
 };
 
 /** Returns an app, and functions that save and evaluate modules in which it is `shop`. */
@@ -106,6 +110,41 @@ it("rejects a duplicate after a top-level await", async (t) => {
     load("loop", 'for (const n of [1, 2]) await define("n", () => n);'),
     /already defined/,
   );
+});
+
+it("keeps the different hooks of a loop that awaits", async (t) => {
+  const { load, run, log } = project(t, LOADERS["a module runner"]);
+  const hook = (text: string): string => `(_, run) => (log.push("${text}"), run())`;
+  await load("mail", 'define("mail", () => {});');
+  await load("hooks", `for (const hook of [${hook("a")}, ${hook("b")}]) shop.aroundTask(await hook);`);
+  await load("hooks");
+  await run();
+  assert.deepEqual(log, ["a", "b"]);
+});
+
+it("rejects a duplicate in a minified bundle whose modules start lazily", async (t) => {
+  const { directory } = project(t, () => {});
+  const path = join(directory, "bundle.cjs");
+  writeFileSync(path, 'var d=h=>{shop.task("mail",h)};exports.start=async h=>{await 0;d(h)};');
+  const { start } = require(path) as { start(handler: () => number): Promise<void> };
+  await start(() => 1);
+  await nextTurn();
+  await assert.rejects(
+    start(() => 2),
+    /already defined/,
+  );
+});
+
+it("lets a chunk repeat a definition in production only if the app is global", async (t) => {
+  const { directory, load } = project(t, LOADERS["a bundler"]);
+  const { env } = process;
+  process.env = { ...env, NODE_ENV: "production" };
+  t.after(() => (process.env = env));
+  mkdirSync(join(directory, ".next"));
+  await load(".next/page", 'define("mail", () => {});');
+  await load(".next/route", 'define("mail", () => {});');
+  Reflect.deleteProperty(globalThis, "shop");
+  await assert.rejects(load(".next/other", 'define("mail", () => "other");'), /already defined/);
 });
 
 it("rejects even a reloaded task in a worker", async (t) => {
