@@ -93,6 +93,9 @@ test("a schedule shows that its app no longer declares it", { skip: !real }, asy
     isConnected = false;
     await connection;
   }
-  await page.locator(".undeclared").waitFor({ state: "detached" });
+  // No event reports the change, and the periodic refresh can take as long as the timeout.
+  await page.reload();
+  await page.locator("article .why", { hasText: "Next run" }).waitFor();
+  assert.equal(await page.locator(".undeclared").count(), 0);
   assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
 });
