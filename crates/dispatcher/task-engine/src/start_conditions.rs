@@ -34,8 +34,8 @@ pub(crate) mod unique;
 use std::collections::{BTreeMap, BTreeSet};
 
 use placement::{Now, Rates};
-use proto::AttemptId;
 use proto::task::Limit;
+use proto::{AttemptId, TaskId};
 use task_store::{Database, Task};
 
 use self::demand::Groups;
@@ -74,6 +74,16 @@ impl StartConditions {
         self.lock_order.remove(task);
         self.groups.remove(task);
         self.count_start(now, task);
+    }
+
+    /// Marks a schedule's task as triggered. This changes its conditions, and it may be queued.
+    pub(crate) fn mark_triggered(&mut self, db: &mut Database, id: TaskId) {
+        let Some(task) = db.get(id) else { return };
+        let was_grouped = self.groups.remove(task);
+        db.change(id, |task| task.spec.origin.iter_mut().for_each(|it| it.triggered = true));
+        if was_grouped && let Some(task) = db.get(id) {
+            self.groups.insert(task);
+        }
     }
 
     /// Returns the first lock, limit or rate for which a queued task has to wait, or `None` if it may start.

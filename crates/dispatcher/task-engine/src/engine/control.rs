@@ -74,9 +74,7 @@ impl Control<'_> {
             Annotation::Output(tail) => db.put_entry(Owner::Task(id), TAIL, &tail),
             Annotation::OutputLine(line) => _ = db.change(id, |task| task.set_output_line(0, Some(&line))),
             Annotation::Delivery(delivery) => db.put_delivery(id, &delivery),
-            Annotation::Triggered => {
-                db.change(id, |task| task.spec.origin.iter_mut().for_each(|it| it.triggered = true));
-            }
+            Annotation::Triggered => self.0.start_conditions.mark_triggered(db, id),
             Annotation::FailureHandled => db.clear_hook_due(id),
             Annotation::WriteFirst => db.write_first(id),
             Annotation::Retain(span) => db.hold(id, span),

@@ -5,8 +5,8 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
@@ -17,7 +17,7 @@ use task_store::Task;
 use crate::start_conditions::locks::lock_key;
 use crate::start_conditions::unique::unique_lock_key;
 
-/// A condition for the start of a task. It depends only on fields that do not change while the task waits.
+/// A condition for the start of a task. A task has to leave its group before one of these fields changes.
 #[derive(Debug)]
 pub(super) enum Condition<'a> {
     Rate {
@@ -88,12 +88,44 @@ pub(super) struct Group<'a> {
     pub(super) tasks: u64,
 }
 
+/// A set of pairs of a group's digest and a task's position in the order of submission. Each entry is a bitmap
+/// of 64 consecutive positions, so that a backlog costs less than a byte per task.
+#[derive(Debug, Default)]
+struct Members(BTreeMap<(u64, u64), u64>);
+
+impl Members {
+    /// Returns false if the pair was already present.
+    fn insert(&mut self, group: u64, order: u64) -> bool {
+        let bit = 1 << (order % 64);
+        let bits = self.0.entry((group, order / 64)).or_default();
+        let is_new = *bits & bit == 0;
+        *bits |= bit;
+        is_new
+    }
+
+    /// Returns false if the pair was absent.
+    fn remove(&mut self, group: u64, order: u64) -> bool {
+        let bit = 1 << (order % 64);
+        let Entry::Occupied(mut bits) = self.0.entry((group, order / 64)) else { return false };
+        let was_present = *bits.get() & bit != 0;
+        *bits.get_mut() &= !bit;
+        if *bits.get() == 0 {
+            bits.remove();
+        }
+        was_present
+    }
+
+    fn first_of(&self, group: u64) -> Option<u64> {
+        let ((_, block), bits) = self.0.range((group, 0)..=(group, u64::MAX)).next()?;
+        Some(block * 64 + u64::from(bits.trailing_zeros()))
+    }
+}
+
 /// The groups of one kind.
 #[derive(Debug, Default)]
 pub(super) struct KindGroups {
     sizes: BTreeMap<GroupKey, u64>,
-    /// The digest of each task's group, and the task's position in the order of submission.
-    members: BTreeSet<(u64, u64)>,
+    members: Members,
 }
 
 impl KindGroups {
@@ -117,7 +149,7 @@ impl KindGroups {
 
     /// Returns the position of a group's oldest task in the order of submission.
     pub(super) fn oldest(&self, group: Group<'_>) -> Option<u64> {
-        self.members.range((digest(group.key), 0)..).next().map(|(_, order)| *order)
+        self.members.first_of(digest(group.key))
     }
 
     fn seek(&self, from: Bound<&GroupKey>) -> Option<Group<'_>> {
@@ -140,29 +172,53 @@ impl Groups {
             None => self.0.entry(task.spec.kind.clone()).or_default(),
         };
         let key = GroupKey::of(task);
-        if groups.members.insert((digest(&key), task.order())) {
+        if groups.members.insert(digest(&key), task.order()) {
             *groups.sizes.entry(key).or_default() += 1;
         }
     }
 
-    /// Removes a task, if it is present.
-    pub(crate) fn remove(&mut self, task: &Task) {
-        let Some(groups) = self.0.get_mut(&task.spec.kind) else { return };
+    /// Removes a task. Returns false if it was absent.
+    pub(crate) fn remove(&mut self, task: &Task) -> bool {
+        let Some(groups) = self.0.get_mut(&task.spec.kind) else { return false };
         let key = GroupKey::of(task);
-        if groups.members.remove(&(digest(&key), task.order()))
-            && let Entry::Occupied(mut size) = groups.sizes.entry(key)
-        {
+        if !groups.members.remove(digest(&key), task.order()) {
+            return false;
+        }
+        if let Entry::Occupied(mut size) = groups.sizes.entry(key) {
             *size.get_mut() -= 1;
             if *size.get() == 0 {
                 size.remove();
             }
         }
-        if groups.members.is_empty() {
+        if groups.sizes.is_empty() {
             self.0.remove(&task.spec.kind);
         }
+        true
     }
 
     pub(super) fn of_kind(&self, kind: &str) -> Option<&KindGroups> {
         self.0.get(kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_a_set_that_shares_entries_between_neighbors() {
+        let mut members = Members::default();
+        let orders = 60..700;
+        for order in orders.clone() {
+            assert!(members.insert(order % 2, order));
+            assert!(!members.insert(order % 2, order));
+        }
+        assert_eq!(members.0.len(), 2 * 11);
+        for order in orders {
+            assert_eq!(members.first_of(order % 2), Some(order));
+            assert!(members.remove(order % 2, order));
+            assert!(!members.remove(order % 2, order));
+        }
+        assert!(members.0.is_empty());
     }
 }
