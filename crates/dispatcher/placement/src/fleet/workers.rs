@@ -77,6 +77,12 @@ impl Fleet {
         }
     }
 
+    /// Returns the first worker by name that runs a kind, and is neither absent nor drained.
+    pub fn first_worker(&self, kind: &str) -> Option<&NodeId> {
+        let is_ready = |runner: &Runner| runner.seat != Some(Seat::Absent) && !runner.drained;
+        self.carriers.get(&worker_label(kind))?.iter().find(|worker| self.get(worker).is_some_and(is_ready))
+    }
+
     /// Returns the connected workers that run the kind of this need, whether or not they meet its other requirements.
     pub fn workers_for(&self, need: &Need) -> impl Iterator<Item = &Runner> {
         let carriers = self.carriers.get(&worker_label(&need.kind)).into_iter().flatten();

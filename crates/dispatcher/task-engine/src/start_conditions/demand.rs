@@ -6,14 +6,18 @@
 //!
 //! A query does not follow the order of the queue. If tasks compete for several keys, or for one key with
 //! different numbers of slots, the queue may therefore start a different set of them.
+//!
+//! The workers of one application can keep a shared key exhausted indefinitely, and the tasks of another get
+//! their turn only if they have a worker. A kind that waits for such a key therefore counts at least one task.
 
 mod groups;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordered::OrderByKey as _;
 use placement::{Fleet, Now};
+use proto::NodeId;
 use proto::task::TaskState;
 use task_store::{Account, Database, Task};
 
@@ -48,15 +52,34 @@ pub struct Demand<'a> {
     pub conditions: &'a StartConditions,
 }
 
-/// The number of counted tasks for each key. Rates and limits may have the same keys.
+/// The queued tasks that need one key.
 #[derive(Debug, Default)]
-struct Counted<'a> {
-    rates: BTreeMap<&'a str, u64>,
-    limits: BTreeMap<Cow<'a, str>, u64>,
+struct Usage<'a> {
+    /// The number of tasks that have been counted.
+    starts: u64,
+    /// The first worker of each of their kinds. The kinds of one application have the same.
+    workers: BTreeSet<&'a NodeId>,
 }
 
-impl<'a> Counted<'a> {
-    fn of(&mut self, condition: &Condition<'a>) -> &mut u64 {
+/// A group that cannot start, because a condition has no room.
+#[derive(Debug)]
+struct Blocked<'a> {
+    task: &'a Task,
+    condition: Condition<'a>,
+    /// The first worker of the task's kind.
+    worker: Option<&'a NodeId>,
+}
+
+/// The groups that a query has examined. Rates and limits may have the same keys.
+#[derive(Debug, Default)]
+struct Tally<'a> {
+    rates: BTreeMap<&'a str, Usage<'a>>,
+    limits: BTreeMap<Cow<'a, str>, Usage<'a>>,
+    blocked: Vec<Blocked<'a>>,
+}
+
+impl<'a> Tally<'a> {
+    fn of(&mut self, condition: &Condition<'a>) -> &mut Usage<'a> {
         match condition {
             Condition::Rate { key, .. } => self.rates.entry(key).or_default(),
             Condition::Limit { key, .. } => self.limits.entry(key.clone()).or_default(),
@@ -80,9 +103,16 @@ impl<'a> Demand<'a> {
         }
         let groups_max = equal_share(queued.iter().map(|(_, groups)| groups.len()).collect());
         queued.order_by_key(|(kind, _)| self.db.oldest_queued_ms(kind));
-        let mut counted = Counted::default();
+        let mut tally = Tally::default();
         for (kind, groups) in queued {
-            *slots.entry(kind).or_default() += self.startable_slots(kind, groups, groups_max, &mut counted);
+            *slots.entry(kind).or_default() += self.startable_slots(kind, groups, groups_max, &mut tally);
+        }
+        for Blocked { task, condition, worker } in std::mem::take(&mut tally.blocked) {
+            if tally.of(&condition).workers.iter().any(|other| Some(*other) != worker)
+                && let Some(slots) = slots.get_mut(task.spec.kind.as_str())
+            {
+                *slots = u64::from(task.slots()).max(*slots);
+            }
         }
         slots
     }
@@ -93,8 +123,9 @@ impl<'a> Demand<'a> {
         kind: &str,
         groups: &KindGroups,
         groups_max: usize,
-        counted: &mut Counted<'a>,
+        tally: &mut Tally<'a>,
     ) -> u64 {
+        let worker = self.fleet.first_worker(kind);
         let quota = self
             .fleet
             .of_kind(kind)
@@ -108,10 +139,15 @@ impl<'a> Demand<'a> {
             let Some(group) = next.filter(|_| quota_room > 0) else { break };
             next = groups.after(group);
             let Some(task) = groups.oldest(group).and_then(|order| self.queued_task(order)) else { continue };
-            let conditions = conditions_of(task);
-            let room = |condition| self.room(task, condition, *counted.of(condition));
-            let rooms: Vec<u64> = conditions.iter().map(room).collect();
+            let mut conditions = conditions_of(task);
+            let mut rooms = Vec::new();
+            for condition in &conditions {
+                let usage = tally.of(condition);
+                usage.workers.extend(worker);
+                rooms.push(self.room(task, condition, usage.starts));
+            }
             if let Some(exhausted) = rooms.iter().position(|room| *room == 0) {
+                tally.blocked.push(Blocked { task, condition: conditions.swap_remove(exhausted), worker });
                 next = groups.after_all_with(group, exhausted);
                 continue;
             }
@@ -121,7 +157,7 @@ impl<'a> Demand<'a> {
                 space_room -= starts;
             }
             for condition in &conditions {
-                *counted.of(condition) += starts;
+                tally.of(condition).starts += starts;
             }
             quota_room -= starts;
             slots += starts * u64::from(task.slots());

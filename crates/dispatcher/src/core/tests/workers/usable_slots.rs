@@ -10,10 +10,10 @@ use proto::schedule::{Overlap, ScheduleOrder, ScheduleSpec};
 use proto::task::{Limit, Rate, TaskSpec};
 use proto::worker::{SLOTS_MAX, TaskError, WorkerOutcome};
 use proto::{ScheduleId, TaskId, level};
-use task_engine::Unmet;
 use task_engine::testing::queue_keys::rules;
 use task_engine::testing::workers::{Worker, retried, task};
 use task_engine::testing::{LeaderCore, levels, set_budget, sized};
+use task_engine::{Annotation as TaskAnnotation, Unmet};
 
 use super::fixture::Leader;
 
@@ -249,6 +249,54 @@ fn the_current_overlap_policy_applies_to_the_queued_tasks_of_a_schedule() {
         assert_eq!(usable(&mut leader)["a"], expected, "{overlap:?}");
         assert_eq!(filled(&mut leader)["a"], expected, "{overlap:?}");
         assert_eq!(usable(&mut leader)["a"], expected, "{overlap:?}");
+    }
+}
+
+#[test]
+fn a_queued_task_that_is_marked_as_triggered_hides_no_other() {
+    let mut leader = leader();
+    let spec = ScheduleSpec { overlap: Overlap::Allow, ..ScheduleSpec::new("* * * * * *", of_kind("a")) };
+    let id = ScheduleId::from_u128(1);
+    let order = ScheduleOrder::Add { name: "report".parse().unwrap(), id, spec: spec.into(), replace: true };
+    leader.core.schedule_order(leader.now(), order, &mut 1_000_000).unwrap();
+    for _ in 0..4 {
+        advance(&mut leader, 1_000);
+    }
+    let oldest = leader.core.db().iter().min_by_key(|task| task.order()).unwrap().id();
+    leader.core.engine.control().annotate(oldest, TaskAnnotation::Triggered);
+    assert_eq!(usable(&mut leader)["a"], 4);
+    let now = leader.now();
+    leader.core.engine.cancel_task(now, oldest).unwrap();
+    assert_eq!(usable(&mut leader)["a"], 3);
+}
+
+#[test]
+fn an_application_keeps_a_worker_while_another_exhausts_their_shared_key() {
+    let conditions: [fn(TaskSpec) -> TaskSpec; 2] = [|it| limited(it, "pool", 3), |it| rated(it, "api", 3)];
+    for condition in conditions {
+        let mut leader = leader();
+        let worker_of = |kind: &str| {
+            let mut worker = worker(kind, 10);
+            worker.request.kinds = vec![kind.to_owned()];
+            worker
+        };
+        let backlog = [(); 6].map(|()| leader.submit(condition(of_kind("a"))));
+        let started = leader.starts(&mut worker_of("a"));
+        assert_eq!(started.len(), 3);
+        for _ in 0..5 {
+            leader.submit(with_slots(condition(of_kind("b")), 2));
+        }
+        let expected: Slots = [("a", 3), ("b", 2), ("capped", 0), ("workflow", 0)].into();
+        assert_eq!(usable(&mut leader), expected);
+        assert_eq!(leader.starts(&mut worker_of("b")), []);
+        assert_eq!(usable(&mut leader), expected, "the new worker is still needed");
+
+        // Without competition, the room goes to `b` as soon as there is any.
+        let now = leader.now();
+        for id in backlog.into_iter().filter(|id| started.iter().all(|it| it.task != *id)) {
+            leader.core.engine.cancel_task(now, id).unwrap();
+        }
+        assert_eq!(usable(&mut leader)["b"], 0);
     }
 }
 
