@@ -462,6 +462,7 @@ impl SyncRequest {
         let scope = || self.relay.iter().flat_map(|relay| &relay.scope);
         let decision_slots = self.decision_slots.unwrap_or(0);
         let app = self.app.as_deref();
+        let other_kind_bytes = app.and_then(|app| app.other_kinds.iter().map(String::len).max());
         let limits = [
             ("slots", self.slots as usize, SLOTS_MAX as usize),
             ("decision slots", decision_slots as usize, SLOTS_MAX as usize),
@@ -469,6 +470,7 @@ impl SyncRequest {
             ("versions", self.versions.len(), KINDS_MAX),
             ("schedules", self.schedules.len(), KINDS_MAX),
             ("other kinds of the app", app.map_or(0, |app| app.other_kinds.len()), KINDS_MAX),
+            ("bytes in another kind of the app", other_kind_bytes.unwrap_or(0), 256),
             ("schedules of the app", app.map_or(0, |app| app.schedules.len()), KINDS_MAX),
             ("bytes in the name of the app", app.map_or(0, |app| app.name.len()), 256),
             ("bytes in the entry point", app.map_or(0, |app| app.entry_point.len()), 64),
@@ -513,6 +515,16 @@ impl SyncRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_kinds_are_limited_in_length() {
+        let check = |bytes| {
+            let app = AppDeclaration { other_kinds: vec!["k".repeat(bytes)], ..AppDeclaration::default() };
+            SyncRequest { app: Some(Box::new(app)), ..SyncRequest::default() }.check()
+        };
+        assert_eq!(check(256), Ok(()));
+        assert!(check(257).unwrap_err().contains("too many bytes in another kind"));
+    }
 
     #[test]
     fn decision_slots_are_limited_and_not_for_relays() {

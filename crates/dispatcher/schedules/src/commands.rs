@@ -126,9 +126,7 @@ impl Schedules {
         }
         // After a rollback to an older SDK, this request is the only sign that the schedule is declared again.
         let is_resumed = replace && self.end_automatic_pause(engine, now, key);
-        if !is_resumed {
-            self.review_declaration(engine, now, key, room);
-        }
+        self.review_applied(engine, now, key, before.is_none(), room);
         self.done(engine, now, &name, before != Some(true) || is_resumed, None)
     }
 

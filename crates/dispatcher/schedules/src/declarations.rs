@@ -18,7 +18,7 @@ use task_engine::{Control, Engine, Now};
 use task_store::{Declaration, Schedule};
 
 use crate::Schedules;
-use crate::evidence::{self, Evidence, Omission};
+use crate::evidence::{self, Evidence, Omission, Successor};
 use crate::stalls::{SCAN_PAUSE, SCHEDULES_PER_TICK, StallCause, waiting_runs};
 
 /// Time for which a run must have waited without any worker before its task counts as deleted, in
@@ -29,7 +29,7 @@ const DELETED_TASK_MS: u64 = 3_600_000;
 const DESCRIBED_MAX: usize = 3;
 
 /// Upper bound on the size of a stored [`Declaration`] without its texts.
-const DECLARATION_BYTES: usize = 80;
+const DECLARATION_BYTES: usize = 104;
 
 /// The state of the background scan.
 #[derive(Debug, Default)]
@@ -108,6 +108,33 @@ impl Schedules {
         }
     }
 
+    /// Reviews a schedule that a request has applied. `is_new` is true if the request has created it.
+    pub(crate) fn review_applied(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        key: u128,
+        is_new: bool,
+        room: &mut u64,
+    ) {
+        let Some(schedule) = engine.db().schedule_at(key) else { return };
+        let is_declared = matches!(evidence::about(engine, now, schedule), Evidence::Declared(_));
+        if is_declared {
+            self.review_declaration(engine, now, key, room);
+        } else if let Some(loaded) = self.loaded.get_mut(&key) {
+            loaded.applied_at = Some(now.at);
+        }
+        let Some(stored) = engine.db().schedule_at(key).and_then(|it| it.declaration.as_ref()) else {
+            return;
+        };
+        let is_exclusive = is_declared && (is_new || stored.is_exclusive);
+        if is_exclusive != stored.is_exclusive {
+            engine.change_schedule(key, |schedule| {
+                schedule.declaration.iter_mut().for_each(|stored| stored.is_exclusive = is_exclusive);
+            });
+        }
+    }
+
     /// Resumes a schedule that was paused because it was undeclared. Returns false for any other schedule.
     pub(crate) fn end_automatic_pause(&mut self, engine: &mut Control<'_>, now: Now, key: u128) -> bool {
         let Some(schedule) = engine.db().schedule_at(key).filter(|it| it.is_paused_automatically()) else {
@@ -144,7 +171,7 @@ impl Schedules {
                 if let Some(loaded) = self.loaded.get_mut(&schedule.key()) {
                     loaded.declared_at = Some(now.at);
                 }
-                let declaration = evidence::declaration_of(app?);
+                let declaration = evidence::declaration_of(app?, schedule);
                 (schedule.declaration.as_deref() != Some(&declaration))
                     .then_some(Action::Declare(declaration))
             }
@@ -162,21 +189,43 @@ impl Schedules {
         let was_declared = loaded.declared_at.is_some_and(|at| now.at.since(at) <= serving);
         let workers = engine.workers();
         let knows_workers = serving > if was_declared { workers.silence_max() } else { workers.lease() };
+        // An older SDK can apply a schedule before its worker connects, and would not apply it again.
+        let expects_worker = loaded.applied_at.is_some_and(|at| now.at.since(at) <= workers.silence_max());
         !schedule.paused
             && schedule.declaration.as_ref().is_some_and(|stored| stored.may_pause)
             && engine.has_feature(Feature::UndeclaredSchedules)
             && knows_workers
+            && !expects_worker
             && !omission.has_older_worker
             && (successor.has_task || self.is_task_deleted(engine, now, schedule))
-            && self.is_applied(engine, successor.app, loaded.next_ms.unwrap_or(u64::MAX))
+            && self.is_superseded(engine, now, schedule, successor.app, loaded.next_ms.unwrap_or(u64::MAX))
     }
 
-    /// Returns true if all schedules of `app` are in effect for a tick, so that a renamed one runs it.
-    fn is_applied(&self, engine: &Engine, app: &AppDeclaration, tick_ms: u64) -> bool {
-        app.schedules.iter().all(|name| {
-            let schedule = engine.db().schedule(name).filter(|it| !it.is_paused_automatically());
-            schedule.and_then(|it| self.loaded.get(&it.key())).is_some_and(|it| it.active_since_ms < tick_ms)
-        })
+    /// Returns true if the schedule that replaces `old`, if `app` has one, is in effect for a tick of `old`.
+    fn is_superseded(
+        &self,
+        engine: &Engine,
+        now: Now,
+        old: &Schedule,
+        app: &AppDeclaration,
+        tick_ms: u64,
+    ) -> bool {
+        let in_effect = |name: &ScheduleName| {
+            let schedule = engine.db().schedule(name).filter(|it| !it.is_paused_automatically())?;
+            let loaded = self.loaded.get(&schedule.key()).filter(|it| it.active_since_ms < tick_ms)?;
+            Some((schedule, &loaded.ticks))
+        };
+        if app.schedules.iter().all(|name| in_effect(name).is_some()) {
+            return true;
+        }
+        // Workers apply their schedules one at a time, and some may be rejected.
+        tick_ms <= now.wall_ms
+            && app.schedules.iter().filter_map(in_effect).any(|(new, ticks)| {
+                !new.paused
+                    && new.spec.task.kind == old.spec.task.kind
+                    && new.spec.task.payload == old.spec.task.payload
+                    && ticks.next_after(tick_ms.saturating_sub(1)) == Some(tick_ms)
+            })
     }
 
     fn is_task_deleted(&self, engine: &Engine, now: Now, schedule: &Schedule) -> bool {
@@ -230,6 +279,9 @@ fn describe(engine: &Engine, now: Now, schedule: &Schedule) -> Option<(String, S
     }
     let doubt = match evidence {
         Evidence::Omitted(Omission { has_older_worker: true, .. }) => " (workers with an older SDK may)",
+        Evidence::Omitted(Omission { successor: Some(Successor { has_task: false, .. }), .. }) => {
+            " or defines its task"
+        }
         _ => "",
     };
     Some((format!("still active, but no connected worker of the app {app} declares it{doubt}"), remove))

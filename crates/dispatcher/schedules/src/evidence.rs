@@ -48,11 +48,12 @@ pub(crate) fn about<'a>(engine: &'a Engine, now: Now, schedule: &'a Schedule) ->
 }
 
 /// Returns the record for a schedule that `app` declares.
-pub(crate) fn declaration_of(app: &AppDeclaration) -> Declaration {
+pub(crate) fn declaration_of(app: &AppDeclaration, schedule: &Schedule) -> Declaration {
     Declaration {
         app: app.name.clone(),
         entry_point: app.entry_point.clone(),
         may_pause: app.pause_undeclared,
+        is_exclusive: schedule.declaration.as_ref().is_some_and(|stored| stored.is_exclusive),
         has_paused: false,
     }
 }
@@ -65,7 +66,7 @@ fn declared<'a>(engine: &'a Engine, schedule: &Schedule) -> Option<Evidence<'a>>
         let Some(app) = &deployment.app else { continue };
         if is_owner(deployment, schedule) {
             // The record stays unchanged while any worker matches it, so that it does not alternate.
-            if stored == Some(&declaration_of(app)) {
+            if stored == Some(&declaration_of(app, schedule)) {
                 return Some(Evidence::Declared(Some(app)));
             }
             of_owner = of_owner.or(Some(app));
@@ -99,12 +100,13 @@ fn omission<'a>(engine: &'a Engine, now: Now, schedule: &'a Schedule) -> Option<
         Some(Successor { app, has_task: has_task(it) })
     });
     let successor = successors.max_by_key(|successor| successor.has_task);
+    let mut older = deployments.without_declaration(app).chain(deployments.without_declaration(kind));
+    let has_older_worker = older.any(|it| works_for(it, schedule, app));
+    let is_rolled_back = has_older_worker && stored.is_some_and(|stored| stored.is_exclusive);
     // Workers that have nothing to do with the schedule reveal nothing while its own are scaled to zero.
-    if successor.is_none() && stored.is_some() && !connected(app).any(has_task) {
-        return None;
-    }
-    let has_older_worker = deployments.without_declaration().any(|it| works_for(it, schedule, app));
-    Some(Omission { app, successor, has_older_worker })
+    let is_omitted =
+        successor.is_some() || stored.is_none() || is_rolled_back || connected(app).any(has_task);
+    is_omitted.then_some(Omission { app, successor, has_older_worker })
 }
 
 /// Returns true if the workers have the rights of the schedule's owner, as all do without access rules.

@@ -86,4 +86,6 @@ struct Loaded {
     active_since_ms: u64,
     /// Time at which this leader last saw a worker declare the schedule.
     declared_at: Option<Instant>,
+    /// Time at which the schedule was last applied while no worker declared it.
+    applied_at: Option<Instant>,
 }

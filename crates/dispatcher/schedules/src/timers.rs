@@ -72,6 +72,7 @@ impl Schedules {
                     next_ms: None,
                     active_since_ms: 0,
                     declared_at: None,
+                    applied_at: None,
                 };
                 self.loaded.insert(key, loaded);
                 self.arm(engine, now, key);

@@ -3,7 +3,7 @@
 //! Workers with the same caller, kinds and declaration share one [`Deployment`], so that the cost of a query
 //! does not depend on their number. A worker counts until it announces its shutdown or its lease expires.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use clock::Instant;
@@ -23,8 +23,10 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    fn keys(&self) -> Vec<Key> {
-        let Some(app) = &self.app else { return vec![Key::NoDeclaration] };
+    fn keys(&self) -> BTreeSet<Key> {
+        let Some(app) = &self.app else {
+            return self.kinds.iter().map(|kind| Key::no_declaration(kind)).collect();
+        };
         app.schedules.iter().cloned().map(Key::Schedule).chain([Key::App(app.name.clone())]).collect()
     }
 }
@@ -33,7 +35,14 @@ impl Deployment {
 enum Key {
     App(String),
     Schedule(ScheduleName),
-    NoDeclaration,
+    /// The part of a kind before its first dot.
+    NoDeclaration(String),
+}
+
+impl Key {
+    fn no_declaration(name: &str) -> Self {
+        Self::NoDeclaration(name.split_once('.').map_or(name, |(first, _)| first).to_owned())
+    }
 }
 
 #[derive(Debug)]
@@ -116,9 +125,10 @@ impl Deployments {
         self.find(&Key::App(name.to_owned())).map(|group| (&*group.deployment, group.seen))
     }
 
-    /// Returns the deployments whose schedules are unknown.
-    pub fn without_declaration(&self) -> impl Iterator<Item = &Deployment> {
-        self.find(&Key::NoDeclaration).map(|group| &*group.deployment)
+    /// Returns the deployments whose schedules are unknown, and that have a kind that equals `name` up to the
+    /// first dot.
+    pub fn without_declaration(&self, name: &str) -> impl Iterator<Item = &Deployment> + use<'_> {
+        self.find(&Key::no_declaration(name)).map(|group| &*group.deployment)
     }
 
     fn find(&self, key: &Key) -> impl Iterator<Item = &Group> + use<'_> {
@@ -142,7 +152,15 @@ mod tests {
         assert_eq!(deployments.declaring(&schedule).count(), 1);
         deployments.remove(&first);
         assert_eq!(deployments.declaring(&schedule).count(), 1);
-        deployments.record(Instant::default(), &second, None, &[], None);
+        deployments.record(
+            Instant::default(),
+            &second,
+            None,
+            &["shop.mail".to_owned(), "shop.pay".to_owned()],
+            None,
+        );
+        assert_eq!(deployments.without_declaration("shop").count(), 1);
+        assert_eq!(deployments.without_declaration("blog").count(), 0);
         assert_eq!(deployments.declaring(&schedule).count(), 0);
         deployments.remove(&second);
         assert!(deployments.groups.is_empty() && deployments.ids.is_empty() && deployments.index.is_empty());

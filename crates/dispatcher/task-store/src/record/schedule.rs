@@ -49,6 +49,9 @@ pub struct Declaration {
     /// True if the schedule is to be paused once it is undeclared.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub may_pause: bool,
+    /// True if only workers that send declarations have applied the schedule, so that older code lacks it.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub is_exclusive: bool,
     /// True if the schedule is paused only because it is undeclared. Requires level 7.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub has_paused: bool,

@@ -209,6 +209,70 @@ fn a_rename_and_its_rollback_neither_repeat_nor_drop_a_tick() {
 }
 
 #[test]
+fn a_tick_between_the_requests_that_apply_several_schedules_runs_once() {
+    let mut site = Site::deployed();
+    for (old, new, name) in [("v1", "v2", NEW), ("v2", "v1", OLD)] {
+        site.stop(old);
+        site.connect(new, &code(&[name, "shop-pending"]));
+        site.apply(&code(&[name]));
+        site.pass(15_000);
+    }
+    site.assert_each_tick_ran_once();
+}
+
+#[test]
+fn a_schedule_with_another_task_or_time_does_not_stand_in_for_a_pending_replacement() {
+    for (kind, cron) in [("shop.mail", "*/5 * * * * *"), (KIND, "@yearly")] {
+        let mut site = Site::deployed();
+        site.stop("v1");
+        site.connect("v2", &code(&[NEW, "shop-other"]));
+        site.cron = cron;
+        site.apply(&Code { kind, ..code(&["shop-other"]) });
+        site.pass(SETTLE_MS);
+        site.assert_only_reported(OLD);
+    }
+}
+
+#[test]
+fn a_rollback_to_an_older_sdk_reports_only_the_schedules_that_it_lacks() {
+    let older = Code { app: None, ..code(&[OLD]) };
+    for is_rolling in [false, true] {
+        let mut site = Site::at_level(SEVENTH);
+        site.start("0.6", &older);
+        site.replace("0.6", "v2", &code(&[OLD, NEW]));
+        site.start("restarted", &code(&[OLD, NEW]));
+        site.stop("restarted");
+        if is_rolling {
+            site.start("0.6", &older);
+            site.stop("v2");
+        } else {
+            site.replace("v2", "0.6", &older);
+        }
+        site.leader.fail_over();
+        site.pass(SETTLE_MS);
+        site.assert_only_reported(NEW);
+        assert_eq!(site.reports().len(), 1);
+
+        site.replace("0.6", "with both", &Code { app: None, ..code(&[OLD, NEW]) });
+        assert!(site.reports().is_empty());
+    }
+}
+
+#[test]
+fn a_schedule_stays_resumed_if_an_older_sdk_applies_it_before_it_connects() {
+    let older = Code { app: None, ..code(&[OLD]) };
+    let mut site = Site::renamed();
+    site.apply(&older);
+    site.pass(2_000);
+    site.connect("0.6", &older);
+    site.pass(SETTLE_MS);
+    assert!(!site.view(OLD).paused);
+    site.stop("0.6");
+    site.pass(1_000);
+    assert!(site.view(OLD).paused);
+}
+
+#[test]
 fn both_schedules_run_until_the_last_declaring_worker_has_left_or_lost_its_lease() {
     let mut site = Site::deployed();
     site.connect("other queue", &Code { kind: "shop.mail", ..code(&[OLD]) });
@@ -286,6 +350,7 @@ fn the_schedule_of_a_deleted_task_is_paused_once_a_run_has_had_no_worker_for_an_
     let mut site = Site::deployed();
     site.replace("v1", "v2", &Code { kind: "shop.mail", ..code(&[]) });
     site.assert_only_reported(OLD);
+    assert!(site.reports()[0].ends_with("declares it or defines its task"));
     site.leader.ms += 3_600_000;
     site.pass(SETTLE_MS);
     assert!(site.view(OLD).paused);
