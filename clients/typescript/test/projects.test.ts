@@ -10,6 +10,7 @@ import { afterEach, beforeEach, describe, it } from "node:test";
 import { App } from "taskd-worker";
 
 import { loaderProblem } from "../dist/worker/load.js";
+import { moduleName } from "../dist/worker/project.js";
 import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
 
 const WAIT = { timeout: "60s" };
@@ -43,6 +44,16 @@ describe("projects", { timeout: 300_000 }, () => {
   afterEach(async () => {
     await Promise.all(programs.map((program) => program.interrupt()));
     rmSync(root, { recursive: true });
+  });
+
+  it("names a module alike in each release directory, but not in another package", () => {
+    const [first, second, other] = Object.entries({ r1: "shop", r2: "shop", other: "blog" }).map(
+      ([directory, name]) => {
+        write(`${directory}/package.json`, JSON.stringify({ name }));
+        return moduleName(join(root, directory, "dist/app.js"));
+      },
+    );
+    assert.deepEqual([first, second, other], ["shop:dist/app.js", "shop:dist/app.js", "blog:dist/app.js"]);
   });
 
   it("reloads after each change, and keeps the old code while the new one is broken", async () => {

@@ -1,7 +1,7 @@
-// Reads the settings of the application's project that determine how its TypeScript must be loaded.
+// Reads the settings of the application's project that identify a module and determine how it must be loaded.
 
 import { existsSync, readFileSync } from "node:fs";
-import { dirname, join, resolve } from "node:path";
+import { dirname, join, relative, resolve } from "node:path";
 
 /** Bounds a cycle of `extends`. */
 const CONFIGS_MAX = 8;
@@ -13,6 +13,14 @@ export function isCommonJs(path: string): boolean {
   if (/\.[cm][jt]s$/.test(path)) return /\.c[jt]s$/.test(path);
   const manifest = nearest(path, "package.json");
   return !manifest || (JSON.parse(readFileSync(manifest, "utf8")) as { type?: unknown }).type !== "module";
+}
+
+/** Returns a name for a module that is the same in every release directory: its package and its path in there. */
+export function moduleName(target: string): string {
+  const path = resolve(target);
+  const manifest = nearest(path, "package.json");
+  if (!manifest) return relative(resolve(), path);
+  return `${setting(manifest, "name") ?? ""}:${relative(dirname(manifest), path)}`;
 }
 
 /** Returns true if the file is TypeScript with `emitDecoratorMetadata`, by which NestJS and TypeORM find types. */
