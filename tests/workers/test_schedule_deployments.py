@@ -8,17 +8,18 @@ from collections import Counter
 import pytest
 from harness.cluster import single_node
 from harness.marks import read_marks
-from harness.processes import poll
-from harness.sdks import SDKS, Project
+from harness.processes import ROOT, poll
+from harness.sdks import SDKS, Project, unpack
 
 QUEUES = ("mail", "reports")
 
 
 class Shop:
-    def __init__(self, sdk, node, project):
+    def __init__(self, sdk, node, project, edition="0.7"):
         self.sdk = sdk
         self.node = node
         self.project = project
+        self.edition = edition
 
     def start(self, release, queues=QUEUES):
         workers = [self._worker(release, queue) for queue in queues]
@@ -33,7 +34,10 @@ class Shop:
         assert [worker.process.wait() for worker in workers] == [0] * len(workers)
 
     def active(self):
-        return {view["name"] for view in self.node.get("/v1/schedules")["schedules"] if not view["paused"]}
+        return {view["name"] for view in self._schedules() if not view["paused"]}
+
+    def undeclared(self):
+        return {view["name"] for view in self._schedules() if "undeclared" in view}
 
     def runs(self, queue):
         """Returns the number of runs for each tick."""
@@ -45,9 +49,12 @@ class Shop:
         poll(f"{count} ticks", lambda: all(max(self.runs(queue), default=0) >= last for queue in queues))
         return last
 
+    def _schedules(self):
+        return self.node.get("/v1/schedules")["schedules"]
+
     def _worker(self, release, queue):
         flags = ("--queue", queue, "--processes", "1")
-        env = {"SUITE_RELEASE": release}
+        env = {"SUITE_RELEASE": release, "SUITE_EDITION": self.edition}
         return self.project.worker(self.sdk, "shop", self.node.url, *flags, module="digests", env=env)
 
 
@@ -87,9 +94,7 @@ def test_each_task_runs_once_per_tick_unless_both_versions_are_connected(shop):
     # A rollback that stops all workers first, and starts those of one queue late.
     shop.stop(new)
     assert shop.active() == names("digest")
-    rollback_from = time.time()
     shop.start("weekly", QUEUES[:1])
-    rollback_until = time.time()
     shop.run_ticks(2, QUEUES[:1])
     shop.start("weekly", QUEUES[1:])
     last = shop.run_ticks(1)
@@ -101,6 +106,19 @@ def test_each_task_runs_once_per_tick_unless_both_versions_are_connected(shop):
         runs = shop.runs(queue)
         twice = [tick for tick in ticks if runs[tick] > 1]
         assert max(runs.values()) == 2
-        others = [tick for tick in twice if not both_from <= tick <= both_until]
-        # A single tick can fall between the requests with which a worker applies its two schedules.
-        assert len(others) <= 1 and all(rollback_from <= tick <= rollback_until for tick in others), others
+        assert [tick for tick in twice if not both_from <= tick <= both_until] == []
+
+
+def test_a_rollback_to_an_older_sdk_resumes_its_schedules_and_reports_the_newer_ones(shop, stack, tmp_path):
+    sdks = unpack(ROOT / "tests/released/6/sdks.tar.gz", tmp_path / "sdks")
+    released = Shop(shop.sdk, shop.node, Project(stack, tmp_path / "released", sdks), edition="0.6")
+    shop.stop(shop.start("weekly", QUEUES[:1]))
+    renamed = shop.start("digest", QUEUES[:1])
+    poll("the pause", lambda: shop.active() == names("digest"))
+    shop.stop(renamed)
+
+    released.start("weekly", QUEUES[:1])
+    assert shop.active() == names("weekly") | names("digest")
+    assert shop.undeclared() == names("digest")
+    note = "schedule shop-mail-digest is still active"
+    poll("the note", lambda: note in shop.node.cli("cluster", "status", check=False))

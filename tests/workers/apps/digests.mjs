@@ -6,7 +6,7 @@ import { App, context } from "taskd-worker";
 
 import { mark } from "./marking.mjs";
 
-export const app = new App(process.env.SUITE_APP, { edition: "0.7" });
+export const app = new App(process.env.SUITE_APP, { edition: process.env.SUITE_EDITION });
 
 async function recordTick() {
   const { kind, origin } = context();

@@ -5,7 +5,7 @@ import os
 from marking import mark
 from taskd_worker import App, context
 
-app = App(os.environ["SUITE_APP"], edition="0.7", typed=False)
+app = App(os.environ["SUITE_APP"], edition=os.environ["SUITE_EDITION"], typed=False)
 
 
 def record_tick() -> None:

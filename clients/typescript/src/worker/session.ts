@@ -75,6 +75,8 @@ export interface Connections {
 export class Session implements PoolListener {
   /** Resolves when the worker has left the cluster. Rejects if the cluster rejects the worker before it has ever accepted it. */
   readonly finished: Promise<void>;
+  /** Resolves when the cluster first accepts the worker. */
+  readonly connected: Promise<void>;
   readonly #connection: Connection;
   readonly #pool: Pool;
   #identity = "";
@@ -86,6 +88,7 @@ export class Session implements PoolListener {
   readonly #sender: OutputSender;
   readonly #lease: Lease;
   #settle: (error?: Error) => void = () => undefined;
+  #onConnected: () => void = () => undefined;
   #seq = 0;
   #phase: "waiting" | "requesting" | "lingering" | "pausing" | "closed" = "pausing";
   #timer: NodeJS.Timeout | undefined;
@@ -117,6 +120,7 @@ export class Session implements PoolListener {
     this.finished = new Promise(
       (resolve, reject) => (this.#settle = (error) => (error ? reject(error) : resolve())),
     );
+    this.connected = new Promise((resolve) => (this.#onConnected = resolve));
     pool.listener = this;
     void this.#sync();
   }
@@ -331,6 +335,7 @@ export class Session implements PoolListener {
   /** Returns false if the response did not acknowledge all ends (rule 4). */
   #apply(response: SyncResponse, statement: Statement, sentAt: number): boolean {
     if (this.#leaseMs === undefined || this.#loggedError) log("info", `connected as ${response.worker}`);
+    this.#onConnected();
     if (this.#failures > 0) this.#uploads.retryNow();
     this.#leaseMs = response.lease_ms;
     this.#failures = 0;

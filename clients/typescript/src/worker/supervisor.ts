@@ -130,13 +130,18 @@ async function serve(
   };
   let done = new AbortController();
   const connection = new Connection(settings);
-  let declared = declare(connection, description.schedules, done.signal, onProblem);
+  const apply = async ({ schedules }: Description, signal: AbortSignal): Promise<void> => {
+    // Until the leader has the worker's declaration, a renamed schedule would run beside its predecessor.
+    await Promise.race([session.connected, new Promise<void>((resolve) => onAbort(signal, resolve))]);
+    await declare(connection, schedules, signal, onProblem);
+  };
+  let declared = apply(description, done.signal);
   const onReloaded = (next: Description): void => {
     log("info", `reloaded ${options.target}`);
     replaceRelay(next);
     done.abort();
     done = new AbortController();
-    declared = declare(connection, next.schedules, done.signal, onProblem);
+    declared = apply(next, done.signal);
     try {
       session.identify(identityOf(next));
     } catch (error) {
@@ -192,7 +197,6 @@ async function declare(
         break;
       } catch (error) {
         const willRetry = !(error instanceof RequestError) || isTransient(error);
-        // The pause also lets a rejection of the whole worker be the only message.
         await sleep(SCHEDULE_RETRY_MS, undefined, { signal }).catch(() => undefined);
         if (signal.aborted) return;
         const problem = `cannot declare the schedule ${name}: ${messageOf(error)}`;
