@@ -10,6 +10,9 @@ import type { Implementation } from "./task.js";
 /** A registered symbol, because the application and the command can load separate copies of this package. */
 export const RUNTIME = Symbol.for("taskd-worker.runtime");
 
+/** A property of `globalThis` in the processes that `taskd-worker` loads an app into. */
+export const IS_WORKER = Symbol.for("taskd-worker.is-worker");
+
 /** Everything that the supervisor needs to know about an app. */
 export interface Description {
   name?: string;
@@ -35,6 +38,8 @@ export interface Description {
   parks?: boolean;
   /** True if decisions do not occupy the slots of tasks. */
   hasDecisionSlots?: boolean;
+  /** True if the cluster pauses a schedule once the app no longer declares it. */
+  pausesUndeclared?: boolean;
   schedules: [name: string, body: object][];
   settings: Settings;
 }

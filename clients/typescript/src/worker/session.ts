@@ -15,6 +15,7 @@ import {
   type Versions,
 } from "../protocol.js";
 import { backoffMs } from "../time.js";
+import type { Declaration } from "./declaration.js";
 import { Lease } from "./lease.js";
 import { Ledger, type Statement } from "./ledger.js";
 import { log } from "./log.js";
@@ -26,6 +27,12 @@ import { leaseClockMs } from "./system.js";
 import { Uploads } from "./uploads.js";
 
 const WAIT_MS_MAX = 2000;
+/** The wait while progress keeps changing. It bounds both the delay of reports and the rate of requests. */
+const PROGRESS_WAIT_MS = 250;
+/** The time after a change of progress for which requests use `PROGRESS_WAIT_MS`. */
+const PROGRESS_ACTIVE_MS = 2 * PROGRESS_WAIT_MS;
+/** The progress of an attempt that ends within this time does not interrupt a waiting request. */
+const PROGRESS_NOTICE_MS = 20;
 /** Quick handlers end within this time, so their ends share a request and need not interrupt a waiting one. */
 const LINGER_MS = 2;
 /** Without a free slot, a request cannot fetch work, so it can wait longer for the first end. */
@@ -55,6 +62,7 @@ export interface Identity {
   name: string;
   kinds: string[];
   labels: Record<string, string>;
+  app?: Declaration | undefined;
 }
 
 /** The separate connections of a session, so that no kind of request delays another. */
@@ -67,6 +75,8 @@ export interface Connections {
 export class Session implements PoolListener {
   /** Resolves when the worker has left the cluster. Rejects if the cluster rejects the worker before it has ever accepted it. */
   readonly finished: Promise<void>;
+  /** Resolves when the cluster first accepts the worker. */
+  readonly connected: Promise<void>;
   readonly #connection: Connection;
   readonly #pool: Pool;
   #identity = "";
@@ -78,11 +88,17 @@ export class Session implements PoolListener {
   readonly #sender: OutputSender;
   readonly #lease: Lease;
   #settle: (error?: Error) => void = () => undefined;
+  #onConnected: () => void = () => undefined;
   #seq = 0;
   #phase: "waiting" | "requesting" | "lingering" | "pausing" | "closed" = "pausing";
   #timer: NodeJS.Timeout | undefined;
   #endTimer: NodeJS.Timeout | undefined;
   #transferTimer: NodeJS.Timeout | undefined;
+  #progressTimer: NodeJS.Timeout | undefined;
+  /** The time of the latest change of progress, according to `performance.now`. */
+  #progressAt = -Infinity;
+  /** The time at which the wait of the latest request ends, according to `performance.now`. */
+  #waitEndsAt = 0;
   #immediate: NodeJS.Immediate | undefined;
   #offered: Offer = { slots: 0, decisionSlots: undefined };
   #offeredVersions: Versions | undefined;
@@ -104,6 +120,7 @@ export class Session implements PoolListener {
     this.finished = new Promise(
       (resolve, reject) => (this.#settle = (error) => (error ? reject(error) : resolve())),
     );
+    this.connected = new Promise((resolve) => (this.#onConnected = resolve));
     pool.listener = this;
     void this.#sync();
   }
@@ -118,7 +135,11 @@ export class Session implements PoolListener {
   }
 
   report(key: string, report: Report): void {
-    this.#ledger.report(key, report);
+    if (!this.#ledger.report(key, report)) return;
+    this.#progressAt = performance.now();
+    // Interrupting a request that is almost due, or late, would only postpone the renewal of the lease.
+    if (this.#phase === "waiting" && this.#progressAt + PROGRESS_WAIT_MS < this.#waitEndsAt)
+      this.#progressTimer ??= setTimeout(() => void this.#sync(false), PROGRESS_NOTICE_MS);
   }
 
   transfer(event: TransferEvent): void {
@@ -229,8 +250,9 @@ export class Session implements PoolListener {
     clearTimeout(this.#timer);
     clearTimeout(this.#endTimer);
     clearTimeout(this.#transferTimer);
+    clearTimeout(this.#progressTimer);
     clearImmediate(this.#immediate);
-    this.#timer = this.#endTimer = this.#transferTimer = this.#immediate = undefined;
+    this.#timer = this.#endTimer = this.#transferTimer = this.#progressTimer = this.#immediate = undefined;
   }
 
   #syncAfter(phase: "lingering" | "pausing", delayMs: number): void {
@@ -250,7 +272,10 @@ export class Session implements PoolListener {
     // An idle worker waits with its last ends, so that it can receive work while the leader stores them.
     const isIdle = !leaving && holding.length === 0 && statement.endsBytes <= WAITING_ENDS_BYTES_MAX;
     const waits = isConnected && (ends.length > 0 ? isIdle : mayWait && !(leaving && this.unfinished === 0));
-    const waitMs = waits ? Math.min(WAIT_MS_MAX, Math.floor(leaseMs / 5)) : 0;
+    const expectsProgress = holding.length > 0 && performance.now() - this.#progressAt < PROGRESS_ACTIVE_MS;
+    const waitMsMax = expectsProgress ? PROGRESS_WAIT_MS : WAIT_MS_MAX;
+    const waitMs = waits ? Math.min(waitMsMax, Math.floor(leaseMs / 5)) : 0;
+    this.#waitEndsAt = performance.now() + waitMs;
     this.#phase = waits ? "waiting" : "requesting";
     this.#offered = this.#offer();
     this.#offeredVersions = this.#pool.versions;
@@ -310,6 +335,7 @@ export class Session implements PoolListener {
   /** Returns false if the response did not acknowledge all ends (rule 4). */
   #apply(response: SyncResponse, statement: Statement, sentAt: number): boolean {
     if (this.#leaseMs === undefined || this.#loggedError) log("info", `connected as ${response.worker}`);
+    this.#onConnected();
     if (this.#failures > 0) this.#uploads.retryNow();
     this.#leaseMs = response.lease_ms;
     this.#failures = 0;

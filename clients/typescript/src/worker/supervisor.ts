@@ -7,12 +7,13 @@ import { Transfers } from "../client/transfers.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { Description } from "../runtime.js";
 import { startTimer } from "../time.js";
+import { declarationOf } from "./declaration.js";
 import { loaderProblem } from "./load.js";
 import { log } from "./log.js";
 import { Pool } from "./pool.js";
 import type { PoolOptions } from "./processes.js";
 import { superviseRelay } from "./relaying.js";
-import { Session } from "./session.js";
+import { type Identity, Session } from "./session.js";
 import { Sources } from "./sources.js";
 
 /** The time for reporting the last ends. With the default timeouts, the worker exits within the 30 s that Kubernetes allows. */
@@ -72,13 +73,18 @@ async function serve(
 ): Promise<void> {
   const { name, labels, processes, concurrency, killGraceMs } = options;
   const { settings } = description;
-  const kinds = selectKinds(description, options.queues);
+  const identityOf = (loaded: Description): Identity => {
+    const selected = selectKinds(loaded, options.queues);
+    return { name, kinds: selected, labels, app: declarationOf(loaded, options.target, selected) };
+  };
+  const identity = identityOf(description);
+  const { kinds } = identity;
   const connections = {
     sync: new Connection(settings),
     output: new Connection(settings),
     transfers: new Transfers(settings),
   };
-  const session = new Session(connections, pool, { name, kinds, labels });
+  const session = new Session(connections, pool, identity);
   const shown = kinds.length > 8 ? `${kinds.length} kinds` : kinds.join(", ");
   log("info", `running ${shown} with ${processes} × ${concurrency} slots`);
 
@@ -124,15 +130,20 @@ async function serve(
   };
   let done = new AbortController();
   const connection = new Connection(settings);
-  let declared = declare(connection, description.schedules, done.signal, onProblem);
+  const apply = async ({ schedules }: Description, signal: AbortSignal): Promise<void> => {
+    // Until the leader has the worker's declaration, a renamed schedule would run beside its predecessor.
+    await Promise.race([session.connected, new Promise<void>((resolve) => onAbort(signal, resolve))]);
+    await declare(connection, schedules, signal, onProblem);
+  };
+  let declared = apply(description, done.signal);
   const onReloaded = (next: Description): void => {
     log("info", `reloaded ${options.target}`);
     replaceRelay(next);
     done.abort();
     done = new AbortController();
-    declared = declare(connection, next.schedules, done.signal, onProblem);
+    declared = apply(next, done.signal);
     try {
-      session.identify({ name, kinds: selectKinds(next, options.queues), labels });
+      session.identify(identityOf(next));
     } catch (error) {
       onProblem(messageOf(error));
     }
@@ -186,7 +197,6 @@ async function declare(
         break;
       } catch (error) {
         const willRetry = !(error instanceof RequestError) || isTransient(error);
-        // The pause also lets a rejection of the whole worker be the only message.
         await sleep(SCHEDULE_RETRY_MS, undefined, { signal }).catch(() => undefined);
         if (signal.aborted) return;
         const problem = `cannot declare the schedule ${name}: ${messageOf(error)}`;

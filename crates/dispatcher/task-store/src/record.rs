@@ -57,7 +57,7 @@ pub(crate) use self::references::{may_have_references, references_in_entry};
 pub use self::returned::Returned;
 pub use self::run::{Restarted, RunRecord};
 pub use self::run_nodes::NodeRecord;
-pub use self::schedule::{BackfillRecord, Schedule, ScheduleProgress};
+pub use self::schedule::{BackfillRecord, Declaration, Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindPause, KindQuota, Pause};
 pub use self::task::{Spared, Suspicion, Task, Transition};
 
@@ -289,6 +289,7 @@ mod tests {
     fn a_schedule_is_no_task_to_a_release_that_knows_of_tasks_alone() {
         let schedule = Schedule {
             backfill: None,
+            declaration: None,
             name: "nightly".parse().expect("valid"),
             id: ScheduleId::from_u128(7),
             revision: 3,

@@ -2,6 +2,7 @@
 
 mod cancel_waiting;
 mod continuity;
+mod declarations;
 mod ends;
 mod fifo;
 mod fixture;
@@ -10,6 +11,7 @@ mod incidents;
 mod outboxes;
 mod results;
 mod run_now;
+mod usable_slots;
 mod workflows;
 
 use attempts::attempt_id;
