@@ -1,11 +1,14 @@
 """Two queues with a schedule each. `SUITE_RELEASE` is part of their names. `digests.mjs` is the same app."""
 
 import os
+from typing import Literal, cast
 
 from marking import mark
 from taskd_worker import App, context
 
-app = App(os.environ["SUITE_APP"], edition=os.environ["SUITE_EDITION"], typed=False)
+EDITION = cast(Literal["0.6", "0.7"], os.environ["SUITE_EDITION"])
+
+app = App(os.environ["SUITE_APP"], edition=EDITION, typed=False)
 
 
 def record_tick() -> None:
