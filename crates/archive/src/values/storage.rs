@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::sources::ValueSources;
 use crate::context::{Context, Trust};
@@ -53,12 +53,22 @@ impl Storage {
 
     /// Returns the lineage if the storage is known to contain the cluster's archive.
     pub(super) fn verified(&self) -> Option<Lineage> {
-        self.readable().filter(|_| self.context.cluster().is_some() && self.context.is_lineage_complete())
+        let is_complete = !self.is_new_leader() && self.context.is_lineage_complete();
+        self.readable().filter(|_| self.context.cluster().is_some() && is_complete)
+    }
+
+    /// Returns `true` if this node leads, but has not yet asked the dispatcher for the cluster's predecessors.
+    fn is_new_leader(&self) -> bool {
+        !self.context.is_leader() && self.sources().term().is_some()
     }
 
     /// Waits briefly until `lineage` returns one. Fails immediately if the archive is known to be failing.
     pub(super) async fn open(&self, lineage: fn(&Self) -> Option<Lineage>) -> Result<Lineage, ApiError> {
         let deadline = Instant::now() + OPEN_TIMEOUT;
+        if self.is_new_leader() {
+            // After a failure, the regular poll tries again.
+            let _ = timeout_at(deadline, Box::pin(self.context.poll_backlog())).await;
+        }
         loop {
             if let Some(lineage) = lineage(self) {
                 return Ok(lineage);

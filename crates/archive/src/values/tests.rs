@@ -235,6 +235,26 @@ async fn only_the_values_of_predecessors_are_readable() {
 }
 
 #[tokio::test]
+async fn a_new_leader_lists_no_values_before_it_knows_its_predecessors() {
+    let mut fixture = Fixture::new();
+    // A private archive is opened before the node leads.
+    fixture.root = fixture.options.data_dir.join("archive");
+    fixture.options.location = Location::directory(&fixture.root);
+    fixture.fake.supply().is_follower = true;
+    fixture.fake.supply().predecessors = vec![EARLIER];
+    let inherited = id(EARLIER, 1, 1);
+    fixture.plant(&ValueFile::part(inherited, 0).path(), b"a");
+    let node = Node::start(fixture);
+    until("the archive is open", || node.values().shared.storage.verified().is_some()).await;
+
+    node.fixture.fake.supply().is_follower = false;
+    node.fake.state().is_leader = true;
+    node.values().take_inventory().await.unwrap();
+    let listed = node.fake.state().inventory.take().unwrap().values;
+    assert_eq!(listed, [StoredValue { id: inherited, bytes: 1, released_ms: None }]);
+}
+
+#[tokio::test]
 async fn a_copy_of_the_archive_is_not_shared_storage() {
     let leader = Node::start(Fixture::new());
     let value = reference(CLUSTER, 1);
