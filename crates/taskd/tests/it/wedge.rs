@@ -262,7 +262,10 @@ async fn the_boot_of_the_runner_and_of_the_quorum() {
         assert_eq!(status.code(), Some(WEDGED), "{id}: {status} after {took:?}");
     }
     last_words(&cluster.node("n1").log(), "runner", "startup", "Booting");
-    last_words(&cluster.node("n2").log(), "quorum", "startup", "Connected");
+    // One poll connects and then blocks. The watchdog names the phase in which it first saw that poll.
+    let log = cluster.node("n2").log();
+    let phase = if log.contains("in phase Initializing") { "Initializing" } else { "Connected" };
+    last_words(&log, "quorum", "startup", phase);
     // The cluster does not wait for the hung nodes.
     let task = cluster.submit(&["--label", "node=n3", "--", "true"]).await;
     cluster.reaches(&task, &["succeeded"]).await;

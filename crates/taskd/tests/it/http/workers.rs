@@ -116,6 +116,8 @@ async fn a_long_poll_survives_a_half_close_but_ends_with_a_reused_connection() {
     let response = half_close(connection).await;
     assert!(response.contains(" 409 Conflict"), "{response}");
 
+    // The follower responds before the leader has its cancellation, which this request follows.
+    assert_eq!(follower.get("/v1/workers").await.status, 200);
     let task = json!({ "kind": "shop.charge", "worker": true, "on_lost": "fail" });
     let id = follower.submit(task).await;
     assert_eq!(Worker { caller: follower, seq: 0 }.next().await["attempt"]["task"], id);
