@@ -3,8 +3,11 @@
 use super::links::{pages, prose, read, root};
 
 /// The paths below `docs/` that may mention earlier releases and feature levels.
-const EXEMPT: [&str; 4] =
-    ["guides/upgrade.md", "reference/task-protocol.md", "reference/worker-protocol.md", "internals"];
+const EXEMPT: [&str; 2] = ["guides/upgrade.md", "internals"];
+
+/// The pages that may say which feature level a request needs, but may not mention earlier releases.
+const PROTOCOLS: [&str; 3] =
+    ["reference/http.md", "reference/task-protocol.md", "reference/worker-protocol.md"];
 
 /// Returns the phrases outside code blocks that refer to an earlier release or a feature level.
 fn mentions(page: &str) -> Vec<String> {
@@ -28,7 +31,11 @@ fn pages_describe_only_the_current_release() {
     let mut found = Vec::new();
     for page in pages(&book, true).into_iter().chain([root().join("README.md")]) {
         if !EXEMPT.iter().any(|exempt| page.starts_with(book.join(exempt))) {
-            found.extend(mentions(&read(&page)).iter().map(|phrase| format!("{}: {phrase}", page.display())));
+            let mut phrases = mentions(&read(&page));
+            if PROTOCOLS.iter().any(|protocol| page == book.join(protocol)) {
+                phrases.retain(|phrase| !phrase.starts_with("feature level"));
+            }
+            found.extend(phrases.iter().map(|phrase| format!("{}: {phrase}", page.display())));
         }
     }
     assert!(found.is_empty(), "move these to docs/guides/upgrade.md: {found:#?}");
