@@ -21,6 +21,7 @@ pub(super) const SUITES: &[Suite] = &[
     light(Rest, Workers, "outbox in Python", "test_outbox.py -k not(typescript)"),
     suite(Rest, Workers, "workers under faults, and other tests", OTHERS),
     light(Rest, Workers, "examples of the README and of cleanups", "test_readme.py test_cleanup_examples.py"),
+    light(Rest, Workers, "recipes of the manual", "test_recipes.py"),
     light(Rest, Workers, "example service in Rust", "test_axum_service.py"),
     light(Rest, Workers, "released SDKs", "test_released.py"),
     light(Rest, Workers, "outbox in TypeScript", "test_outbox.py -k typescript"),

@@ -15,7 +15,7 @@ use crate::workspace::Workspace;
 /// The environment variables that locate the tools. A test is skipped if its variable is absent.
 pub(super) type Variables = BTreeMap<&'static str, OsString>;
 
-/// Provides HAProxy, PgBouncer and PostgreSQL, as far as they are available.
+/// Provides HAProxy, PgBouncer, PostgreSQL, curl and jq, as far as they are available.
 pub(super) fn servers(workspace: &Workspace) -> Result<Variables> {
     let mut variables = Variables::new();
     let mut libraries = Vec::new();
@@ -31,6 +31,8 @@ pub(super) fn servers(workspace: &Workspace) -> Result<Variables> {
     if let Ok(dir) = if_available(postgres(workspace))? {
         variables.insert("TASKD_POSTGRES", dir.into());
     }
+    // The tests find these on the path, and are skipped without them.
+    let _ = if_available(install::programs(&[("curl", "curl"), ("jq", "jq")]))?;
     Ok(variables)
 }
 
@@ -72,10 +74,15 @@ pub(super) fn for_long_tests(workspace: &Workspace, args: &[String]) -> Result<V
     let mentions = |text: &str| args.iter().any(|arg| arg.contains(text));
     let is_selected = |file: &str| mentions(file) || !mentions(".py");
     let mut variables = Variables::new();
-    if is_selected("test_frameworks.py") {
+    if is_selected("test_frameworks.py") || is_selected("test_recipes.py") {
         let python =
             install::virtual_env(workspace, "tests/workers/frameworks/requirements.txt", "frameworks")?;
         variables.insert("TASKD_FRAMEWORKS_PYTHON", python.into());
+    }
+    if is_selected("test_recipes.py") {
+        install::programs(&[("podman", "podman"), ("runc", "runc")])?;
+    }
+    if is_selected("test_frameworks.py") {
         let nest = install::npm_project(workspace, "tests/workers/frameworks/nest", "nest")?;
         variables.insert("TASKD_NEST", nest.into());
     }
