@@ -5,6 +5,7 @@ mod features;
 mod files;
 mod libraries;
 pub(crate) mod linted;
+mod llms;
 mod prose;
 mod scripts;
 mod shell_scripts;
@@ -77,7 +78,7 @@ enum Step {
     Example,
     /// The docs of every crate build without a warning; only when named, or with --all
     Docs,
-    /// mdBook builds the manual into target/book; only when named, or with --all
+    /// mdBook builds the manual and its llms.txt into target/book; only when named, or with --all
     Book,
     /// Each crate compiles alone; only when named, or with --all
     Alone,
@@ -255,7 +256,8 @@ fn docs(workspace: &Workspace) -> Result<()> {
 /// Builds the manual. The tests of this crate check its links and its table of contents without mdBook.
 fn book(workspace: &Workspace) -> Result<()> {
     let mut command = Command::new(install::MDBOOK.ensure(workspace)?);
-    shell::run("mdbook build", command.arg("build").current_dir(&workspace.root))
+    shell::run("mdbook build", command.arg("build").current_dir(&workspace.root))?;
+    llms::publish(&workspace.root.join("docs"), &workspace.root.join("target/book"))
 }
 
 /// Compiles a package without its tests and without the rest of the workspace, both of which enable more features.
