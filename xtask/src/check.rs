@@ -253,10 +253,14 @@ fn docs(workspace: &Workspace) -> Result<()> {
     shell::run("cargo doc", linted::no_more(&mut command).env("RUSTDOCFLAGS", "-D warnings"))
 }
 
-/// Builds the manual. The tests of this crate check its links and its table of contents without mdBook.
+/// Builds the manual and the decision records. The tests of this crate check their links and their tables of
+/// contents without mdBook.
 fn book(workspace: &Workspace) -> Result<()> {
-    let mut command = Command::new(install::MDBOOK.ensure(workspace)?);
-    shell::run("mdbook build", command.arg("build").current_dir(&workspace.root))?;
+    let mdbook = install::MDBOOK.ensure(workspace)?;
+    // The manual is first, because its build empties the directory that contains both books.
+    for book in [".", "docs/internals/adr"] {
+        shell::run("mdbook build", Command::new(&mdbook).args(["build", book]).current_dir(&workspace.root))?;
+    }
     llms::publish(&workspace.root.join("docs"), &workspace.root.join("target/book"))
 }
 

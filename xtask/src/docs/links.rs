@@ -1,4 +1,4 @@
-//! Checks that the links of all Markdown pages resolve, and that the book's table of contents lists every page.
+//! Checks that the links of all Markdown pages resolve, and that a table of contents lists every page.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -80,13 +80,18 @@ fn all_links_resolve() {
 }
 
 #[test]
-fn the_table_of_contents_lists_every_page() {
-    let book = root().join("docs");
-    let summary = book.join("SUMMARY.md");
-    let listed: BTreeSet<_> = links(&read(&summary)).map(|target| book.join(target)).collect();
-    let missing: Vec<_> =
-        pages(&book, true).into_iter().filter(|page| *page != summary && !listed.contains(page)).collect();
-    assert!(missing.is_empty(), "{missing:#?}");
+fn each_page_is_in_the_table_of_contents_of_its_own_book() {
+    let manual = root().join("docs");
+    let records = manual.join("internals/adr");
+    let (record_pages, manual_pages): (BTreeSet<_>, BTreeSet<_>) =
+        pages(&manual, true).into_iter().partition(|page| page.starts_with(&records));
+    for (book, mut expected) in [(manual, manual_pages), (records, record_pages)] {
+        let summary = book.join("SUMMARY.md");
+        expected.remove(&summary);
+        let listed: BTreeSet<_> = links(&read(&summary)).map(|target| book.join(target)).collect();
+        let wrong = Vec::from_iter(expected.symmetric_difference(&listed));
+        assert!(wrong.is_empty(), "{} omits or wrongly lists {wrong:#?}", summary.display());
+    }
 }
 
 #[test]
