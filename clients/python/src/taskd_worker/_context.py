@@ -101,9 +101,9 @@ class Context:
         # Receives the attempt's `AttemptSpan` before the handler starts, if the span is recorded.
         self._on_span: Callable[[Any], None] = _ignore
         # Receives true before a download and false after it, so that it counts toward no timeout.
-        self._on_transfer: Callable[[bool], None] = _ignore
+        self._on_transfer: Callable[[Context, bool], None] = _ignore
         # Receives the text of the stream in UTF-8.
-        self._on_write: Callable[[bytes], None] = _ignore
+        self._on_write: Callable[[Context, bytes], None] = _ignore
 
     def __repr__(self) -> str:
         return f"<Context {self.kind} {self.id}.{self.attempt}>"
@@ -174,14 +174,14 @@ class Context:
         except UnicodeEncodeError:
             data = _SURROGATE.sub("\ufffd", text).encode()
         if data:
-            self._on_write(data)
+            self._on_write(self, data)
 
     def _set_time_limit(self, seconds: float) -> None:
         """Makes the worker stop the attempt after this time. Unlike a timeout, that fails the task."""
         self._report(self, {"time_limit": seconds})
 
 
-def _ignore(_: object) -> None:
+def _ignore(*_: object) -> None:
     pass
 
 

@@ -82,8 +82,9 @@ def are_needed(start: Mapping[str, Any]) -> bool:
     """Returns true if the payload or an input may be a reference."""
     if (start["payload"] or "").startswith(MARKER):
         return True
-    inputs = start.get("inputs")
-    return bool(inputs) and any((task.get("result") or "").startswith(MARKER) for task in inputs or ())
+    if "inputs" not in start or not start["inputs"]:
+        return False
+    return any((task.get("result") or "").startswith(MARKER) for task in start["inputs"])
 
 
 class Downloads:
@@ -113,7 +114,7 @@ class Downloads:
         if cache and (text := cache.get(reference)) is not None:
             return text
         try:
-            context._on_transfer(True)
+            context._on_transfer(context, True)
             # Waiting for the storage would occupy a slot that a small task could use.
             text = self._client.transfers.download(
                 reference, deadline=0, is_stopped=lambda: context.cancelled
@@ -124,7 +125,7 @@ class Downloads:
                 raise Unavailable(message) from None
             raise (Lost if self._is_decision else Fail)(message) from None
         finally:
-            context._on_transfer(False)
+            context._on_transfer(context, False)
         return cache.put(reference, text) if cache else text
 
     def _inputs(self, inputs: list[dict[str, Any]], payload: str, is_read: bool) -> list[dict[str, Any]]:

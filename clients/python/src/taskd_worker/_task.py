@@ -159,7 +159,8 @@ class Task(Handler, Generic[P, R]):
             args, kwargs = self._signature.decode(plain, payload.kwargs)
             return function(*args, **kwargs)
 
-        is_validated = self._app._defaults.validate_results and _is_workflow_step(context)
+        step = context._start.get("step")
+        is_validated = step and self._app._defaults.validate_results and _is_workflow_step(step)
         encode = self._encode_step_result if is_validated else self._signature.encode_result
         return Invocation(self.kind, call, encode, self._retry)
 
@@ -175,9 +176,8 @@ def _original(args: Sequence[Any], kwargs: Mapping[str, Any]) -> object:
     return (*args, kwargs) if kwargs else args
 
 
-def _is_workflow_step(context: Context) -> bool:
+def _is_workflow_step(step: Mapping[str, Any]) -> bool:
     """Returns true if a workflow function receives the result of the attempt."""
-    step = context._start.get("step") or {}
     return bool(step.get("workflow")) and not step.get("undoes")
 
 

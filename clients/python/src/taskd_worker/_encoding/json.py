@@ -101,7 +101,8 @@ def encode(value: object, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str
 
 def limited(text: str, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str:
     """Returns `text`, or raises `ValueError` if it is too large."""
-    if (size := size_of(text)) > bytes_max:
+    # A character has at most four bytes.
+    if 4 * len(text) > bytes_max and (size := size_of(text)) > bytes_max:
         hint = SIZE_HINT
         if bytes_max == VALUE_BYTES_MAX:
             hint += ', as the example "documents" in examples/workflows does'

@@ -275,7 +275,7 @@ class _LocalTransport(Transport):
                 context = self.queue.start()
             if context is None:
                 return
-            context._on_write = partial(self._write, context)
+            context._on_write = self._write
             yield context, None if context._start["workflow"] else self._stub_for(context)
 
     def _stub_for(self, context: Context) -> Handler | None:

@@ -60,6 +60,8 @@ class Attempt:
         """The handler's position when it was asked to stop."""
         self.log = b""
         """The end of the captured text, which a failure stores."""
+        self.has_output = False
+        """True if the attempt has written to its stream or its live log."""
         self.span: Outline | None = None
         """Describes a span that the handler process has started, until that process ends it early."""
         self.values: dict[int, bytes] = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 from .._encoding import json as _json
@@ -65,14 +65,17 @@ class Attempts:
         self._next_check = math.inf
         self._is_expired = False
 
-    def start(self, starts: Iterable[dict[str, Any]], now: float) -> None:
+    def start(self, starts: Sequence[dict[str, Any]], now: float) -> None:
         """Starts the attempts that have a process, and passes the current lease to the guards."""
+        uploading = self._uploads.tasks_with_results() if starts else ()
         for start in starts:
-            self._accept(start, now)
+            self._accept(start, now, uploading)
         batches: dict[Process, list[dict[str, Any]]] = {}
+        has_tails = bool(self._tails)
         for key, start, history, process in self._placement.place(now):
             attempt = self._running[key] = Attempt(key, start, history, process, now)
-            self._tails.start(key)
+            if has_tails:
+                self._tails.start(key)
             self._next_check = min(self._next_check, attempt.deadline())
             batches.setdefault(process, []).append(start)
             if attempt.tolerance:
@@ -164,6 +167,7 @@ class Attempts:
     def on_output(self, chunks: Iterable[Chunk]) -> None:
         for chunk in chunks:
             if attempt := self._running.get(chunk.key):
+                attempt.has_output = True
                 self._tails.append(chunk)
                 if chunk.is_log:
                     attempt.add_to_log(chunk.data)
@@ -236,9 +240,9 @@ class Attempts:
             kill_at = min(map(self._kill_at, tolerant), default=math.inf)
         return min(self._next_check, kill_at)
 
-    def _accept(self, start: dict[str, Any], now: float) -> None:
+    def _accept(self, start: dict[str, Any], now: float, uploading: Collection[str]) -> None:
         key = (start["attempt"]["task"], start["attempt"]["number"])
-        if self._uploads.has_result(key[0]):
+        if key[0] in uploading:
             end = ended("declined", "the worker is still uploading the result of an earlier attempt")
             self._session.end(key, channel.encode_end({**end, "retry_after_ms": _REPEATED_MS}))
         elif not (state := start.get("workflow")):
@@ -309,11 +313,12 @@ class Attempts:
         if attempt.outcome:
             attempt.process.stopping -= 1
         self._pool.vacate(attempt.process, attempt.key)
+        has_succeeded = members.startswith(channel.SUCCEEDED)
         if attempt.history:
             members = self._retain(attempt, attempt.history, members)
-        else:
+        elif attempt.has_output or not has_succeeded:
             members += self._end_output(attempt, members)
-        if attempt.values and members.startswith(channel.SUCCEEDED):
+        if attempt.values and has_succeeded:
             end = {**channel.decode_end(members), "started_ms": attempt.started_ms}
             self._uploads.add(attempt.key, attempt.kind, end, attempt.values, clock())
         else:
@@ -324,7 +329,7 @@ class Attempts:
         """Completes the live log, and returns the member of the end that states the sizes of the output."""
         if attempt.process.sends_logs and not members.startswith(channel.SUCCEEDED):
             self._tails.append(Chunk(attempt.key, True, 0, attempt.log_ending(channel.decode_end(members))))
-        return self._tails.end(attempt.key, clock()) if self._tails else b""
+        return self._tails.end(attempt.key, clock())
 
     def _retain(self, attempt: Attempt, history: CachedHistory, members: bytes) -> bytes:
         """Retains the history of a decision that waits, and returns the end that reports this."""

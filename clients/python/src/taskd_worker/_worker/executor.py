@@ -72,6 +72,8 @@ class Executor(ABC):
         # Nor does it read a journal.
         self._journal = journal.Writer(self.sender, self._uninterrupted) if config.get("has_output") else None
         self.sends_logs = bool(self._journal and app._capture_logs and app._defaults.live_logs)
+        # All attempts share these, which saves allocations and therefore garbage collections.
+        self._context_callbacks = (self._report_transfer, self._write_stream)
         app._parking = Parking(cache_bytes, time.monotonic)
         app._downloaded = Cache(cache_bytes)
 
@@ -114,8 +116,7 @@ class Executor(ABC):
     def _accept(self, start: dict[str, Any]) -> Work:
         work = Work(Context(start, self._report), self.children, self._initial_members)
         self.running[work.key] = work
-        work.context._on_transfer = partial(self._send, "transfer", work.key)
-        work.context._on_write = partial(self._write_stream, work.key)
+        work.context._on_transfer, work.context._on_write = self._context_callbacks
         if not self._has_uploads and start.get("workflow"):
             start["workflow"]["has_storage"] = False
         if self._app._defaults.spans:
@@ -149,16 +150,19 @@ class Executor(ABC):
             size, hint = _json.size_of(texts[0].get()), "restart the worker to use large values"
             error = Fail(_json.describe_excess(texts[0].subject, size, _json.INLINE_BYTES_MAX, hint))
             return {"outcome": "failed", "permanent": True, "error": _execution.describe_error(error)}
-        work.context._on_transfer(True)
+        self._report_transfer(work.context, True)
         for position, text in enumerate(texts):
             if references.is_uploaded(text.get()):
                 self._send("value", work.key, (position, text.get().encode()))
                 text.set("")
-        work.context._on_transfer(False)
+        self._report_transfer(work.context, False)
         return end
 
     def _report(self, context: Context, fields: dict[str, Any]) -> None:
         self._send("report", (context.id, context.attempt), fields)
+
+    def _report_transfer(self, context: Context, is_active: bool) -> None:
+        self._send("transfer", (context.id, context.attempt), is_active)
 
     def _log(self, work: Work, stream: object, data: bytes) -> None:
         if not self.sends_logs or work.context._start.get("workflow"):
@@ -169,13 +173,13 @@ class Executor(ABC):
             work.is_mid_line = not text.endswith(b"\n")
             self._write(work.key, True, text)
 
-    def _write_stream(self, key: Key, data: bytes) -> None:
+    def _write_stream(self, context: Context, data: bytes) -> None:
         if not self._journal:
             warn_once("streams are discarded until the worker is restarted with taskd-worker 0.7")
         elif os.getpid() != self._pid:
             warn_once("the stream text of a forked process is discarded: write from the handler's process")
         else:
-            self._write(key, False, data)
+            self._write((context.id, context.attempt), False, data)
 
     def _write(self, key: Key, is_log: bool, data: bytes) -> None:
         if self._journal and (work := self.running.get(key)) and os.getpid() == self._pid:

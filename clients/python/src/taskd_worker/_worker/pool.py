@@ -83,6 +83,8 @@ class Pool:
         self._selector = selector
         self._size = size
         self._slots: int = size * config["concurrency"]
+        # The number of attempts that a regular process accepts.
+        self._capacity: int = config["concurrency"]
         self._config = dict(config)
         self._forward = on_message
         self._on_exit = on_exit
@@ -140,9 +142,10 @@ class Pool:
         if preferred is not None:
             processes = sorted(processes, key=lambda process: process.serial != preferred)
         for process in processes:
-            if not process.ready or process.kind or len(process.attempts) >= process.capacity:
+            count = len(process.attempts)
+            if not process.ready or process.kind or count >= process.capacity:
                 continue
-            if self._is_full(process, is_decision):
+            if (is_decision or count >= self._config["concurrency"]) and self._is_full(process, is_decision):
                 continue
             is_regular = process.role is Role.REGULAR
             if isolate:
@@ -154,10 +157,7 @@ class Pool:
                 continue
             if not process.attempts or (process.serial == preferred and not process.stopping):
                 return process
-            if best is None or (process.stopping, len(process.attempts)) < (
-                best.stopping,
-                len(best.attempts),
-            ):
+            if best is None or (process.stopping, count) < (best.stopping, len(best.attempts)):
                 best = process
         return best
 
@@ -195,14 +195,15 @@ class Pool:
 
     def vacate(self, process: Process, key: Key) -> None:
         process.attempts.remove(key)
-        process.decisions.discard(key)
+        if process.decisions:
+            process.decisions.discard(key)
         process.tolerance = 0
         if process.retired:
             self.retire(process)
         elif process.role is Role.EXTRA:
             process.deadline = clock() + _EXTRA_BACKGROUND_SECONDS
         else:
-            process.capacity = self._capacity()
+            process.capacity = self._capacity
 
     def retire(self, process: Process) -> None:
         """Lets a process finish its attempts and exit."""
@@ -272,7 +273,7 @@ class Pool:
         self._config["pool"] = pool
         if pool != "thread":
             self.is_process_pool, self.is_shared, self._fresh_role = True, False, Role.REGULAR
-            self._size, self._config["concurrency"] = self._slots, 1
+            self._size, self._config["concurrency"], self._capacity = self._slots, 1, 1
             for process in self.processes:
                 process.capacity = 1
         if pool == "process":
@@ -286,11 +287,6 @@ class Pool:
         if is_decision:
             return len(process.decisions) >= DECISION_SLOTS
         return bool(process.task_count >= self._config["concurrency"])
-
-    def _capacity(self) -> int:
-        """Returns the number of attempts that a regular process accepts."""
-        has_decision_threads = self.has_decision_slots and not self.is_process_pool
-        return int(self._config["concurrency"]) + DECISION_SLOTS * has_decision_threads
 
     def _dedicated(self, kind: str) -> list[Process]:
         return [p for p in self.processes if p.kind == kind and not p.outdated and not p.retired]
@@ -446,7 +442,9 @@ class Pool:
 
     def _set_decision_slots(self, process: Process, is_wanted: bool) -> None:
         self._wants_decision_slots = is_wanted
-        process.capacity = self._capacity()
+        has_decision_threads = is_wanted and not self.is_process_pool
+        self._capacity = self._config["concurrency"] + DECISION_SLOTS * has_decision_threads
+        process.capacity = self._capacity
         self.is_shared = process.capacity > 1
 
     def _on_ready(self, process: Process) -> None:

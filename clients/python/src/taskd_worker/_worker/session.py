@@ -167,7 +167,8 @@ class Session:
         self._unreported.pop(key, None)
         self._fresh.discard(key)
         self.unfenced.discard(key)
-        self.transferring.discard(key)
+        if self.transferring:
+            self.transferring.discard(key)
         self._lost.discard(key)
         if checkpoint is not None:
             members += b',"checkpoint":' + _json.dumps(checkpoint).encode()

@@ -128,12 +128,13 @@ class Uploads:
         for entry in self._entries.values():
             entry.retry_at = 0
 
-    def has_result(self, task: str) -> bool:
-        """Returns true if the leader has yet to acknowledge a success of the task."""
-        return any(
-            key[0] == task and not entry.is_decision and (entry.remaining or key in self._session.ends)
+    def tasks_with_results(self) -> set[str]:
+        """Returns the tasks with a success that the leader has yet to acknowledge."""
+        return {
+            key[0]
             for key, entry in self._entries.items()
-        )
+            if not entry.is_decision and (entry.remaining or key in self._session.ends)
+        }
 
     def extra_slots(self) -> tuple[int, int]:
         """Returns the numbers of tasks and of decisions that no longer need their slots."""
