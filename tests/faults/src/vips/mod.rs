@@ -12,7 +12,7 @@
 //! notes every hardware address that answers; and the nodes' address tables are read every 5 ms. In each run
 //!
 //! - no two nodes ever have an address, whether both are heard or not;
-//! - a client's gap, and the time until the addresses are gone, are within what `docs/concepts/virtual-ips.md` promises (`scenario`); a run
+//! - a client's gap, and the time until the addresses are gone, are within what `docs/concepts/guarantees.md` promises (`scenario`); a run
 //!   that is late on a loaded machine is repeated alone;
 //! - a service that nothing was done to does not notice;
 //! - no black hole follows the healing, nobody takes back what another has, and nothing is left behind.
