@@ -160,6 +160,30 @@ def test_development_server(
     project.expect("goodbye moved")
 
 
+@pytest.mark.parametrize("server", SERVERS)
+def test_a_hook_that_moves_to_another_file_runs_once(
+    stack: contextlib.ExitStack, tmp_path: Path, workflow_node: Node, server: str
+) -> None:
+    project = Project(stack, tmp_path, workflow_node, "global")
+    # Vite numbers the imports of a module, so their order changes the code of the hook.
+    imports = ['import { app } from "./app.js";\n', 'import { greeting } from "./greeting.js";\n']
+    hook = "app.aroundTask(async (_, run) => (globalThis.seen.push(greeting), await run()));\n"
+    project.write("lib/first.js", "".join(imports) + hook)
+    project.write("lib/second.js", "")
+    project.write(
+        "lib/mail.js",
+        'import { define } from "./app.js";\nimport "./first.js";\nimport "./second.js";\n'
+        "globalThis.seen = [];\n"
+        'export const mail = define("mail", () => globalThis.seen.splice(0).join());\n',
+    )
+    project.serve(SERVERS[server])
+    project.expect("hello")
+    project.write("lib/second.js", "".join(reversed(imports)) + hook)
+    project.expect("hello,hello")
+    project.write("lib/first.js", "export {};\n")
+    project.expect("hello")
+
+
 @pytest.mark.parametrize("bundler", ["turbopack", "webpack"])
 def test_production_build(
     stack: contextlib.ExitStack, tmp_path: Path, workflow_node: Node, bundler: str

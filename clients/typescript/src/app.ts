@@ -235,7 +235,7 @@ export class App {
 
   /** @internal */
   [RUNTIME](): Runtime {
-    const environment = { client: this.#client, hooks: this.#aroundHooks.list, defaults: this.#defaults };
+    const environment = { client: this.#client, hooks: this.#aroundHooks, defaults: this.#defaults };
     const captureLogs = this.#options.captureLogs ?? this.#defaults.captureLogs;
     return {
       outbox: this.#outbox,

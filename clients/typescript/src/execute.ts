@@ -51,7 +51,7 @@ export interface Controls {
  */
 interface Environment {
   readonly client: Client;
-  readonly hooks: readonly AroundHook[];
+  readonly hooks: { readonly list: readonly AroundHook[] };
   readonly defaults: Defaults;
 }
 
@@ -62,7 +62,7 @@ interface Environment {
  */
 export function execute(
   definition: Definition,
-  { client, hooks, defaults }: Environment,
+  { client, hooks: { list: hooks }, defaults }: Environment,
   start: Start,
   controls: Controls,
   parking?: Parking,

@@ -18,6 +18,8 @@ const WEBPACK_PREFIX = /^webpack(-internal)?:\/\/[^/]*\/(\([^/]*\)\/)?/;
 const CHUNK = /[\\/]\.next[\\/]|\.hot-update\.js$/;
 /** Matches the scripts that are not the application's own. */
 const LIBRARY = /^node:|^ext:|[\\/]node_modules[\\/]/;
+/** Matches the numbers that Vite and webpack give to the imports of a module. */
+const IMPORT_NUMBER = /(?<=__vite_ssr_import_|__WEBPACK_IMPORTED_MODULE_)\d+/g;
 
 /** Identifies the current run of synchronous code. */
 let currentTurn: object | undefined;
@@ -39,6 +41,8 @@ export class Site {
   readonly #helpers: string | undefined;
   /** True if a bundler has started the module in this turn, and the module has not awaited anything. */
   readonly #isStarting: boolean;
+  /** True if a development server may have loaded the module, so that it follows the edits of its file. */
+  readonly #isReloadable: boolean;
   readonly #turn: object;
   readonly #timeMs = Date.now();
 
@@ -59,6 +63,8 @@ export class Site {
     this.#isFinal = (name.startsWith("file:") || isFunction) && !call?.isEval();
     this.#helpers = body < 0 ? undefined : calls.slice(0, body).map(scriptOf).join();
     this.#isStarting = loader !== undefined && !loader.getFileName()?.startsWith("node:");
+    const hasLoader = this.#isStarting || (call?.isEval() ?? false) || /^file:.*\?/.test(name);
+    this.#isReloadable = hasLoader && isDevelopment() && exists(this.#file);
     if (!currentTurn) void Promise.resolve().then(() => (currentTurn = undefined));
     this.#turn = currentTurn ??= {};
   }
@@ -82,6 +88,11 @@ export class Site {
   /** Returns true if a top-level statement runs again, either after a reload or in a loop that awaits. */
   repeats(earlier: Site): boolean {
     return this.#helpers !== undefined && this.#helpers === earlier.#helpers && this.#runsAgain(earlier);
+  }
+
+  /** Returns true if a definition at this site can be one that an edit has moved from the file of `other`. */
+  mayHaveMovedFrom(other: Site): boolean {
+    return other.#isReloadable && this.#file !== other.#file && other.#isEdited();
   }
 
   #mayReload(earlier: Site): boolean {
@@ -115,18 +126,47 @@ export class Site {
  * @internal
  */
 export class Hooks<H> {
-  /** The same array for the lifetime of the app. */
-  readonly list: H[] = [];
-  #entries: { hook: H; site: Site }[] = [];
+  #list: readonly H[] = [];
+  #entries: Entry<H>[] = [];
+  /** The entries with the same code as another one. Always empty in production. */
+  #twins: Entry<H>[] = [];
+
+  get list(): readonly H[] {
+    this.#removeMoved();
+    return this.#list;
+  }
 
   add(hook: H, site: Site): void {
+    const entry = { hook, site, code: String(hook).replace(IMPORT_NUMBER, "") };
     // In Vite, every import awaits, so only the hook's code distinguishes a reload from a loop.
-    const isOutdated = (old: { hook: H; site: Site }): boolean =>
-      site.supersedes(old.site) || (site.repeats(old.site) && String(hook) === String(old.hook));
-    if (isDevelopment()) this.#entries = this.#entries.filter((entry) => !isOutdated(entry));
-    this.#entries.push({ hook, site });
-    this.list.splice(0, Infinity, ...this.#entries.map((entry) => entry.hook));
+    const isOutdated = (old: Entry<H>): boolean =>
+      site.supersedes(old.site) || (site.repeats(old.site) && entry.code === old.code);
+    this.#removeMoved();
+    this.#store([...this.#entries.filter((old) => !(isDevelopment() && isOutdated(old))), entry]);
   }
+
+  /** The file that a hook has left may be saved last, and then registers nothing that could replace it. */
+  #removeMoved(): void {
+    if (this.#twins.length === 0) return;
+    const hasMoved = (old: Entry<H>): boolean =>
+      this.#twins.some(({ code, site }) => code === old.code && site.mayHaveMovedFrom(old.site));
+    this.#store(this.#entries.filter((entry) => !hasMoved(entry)));
+  }
+
+  #store(entries: Entry<H>[]): void {
+    const hasTwin = (entry: Entry<H>): boolean =>
+      entries.some((other) => other !== entry && other.code === entry.code);
+    this.#entries = entries;
+    this.#list = entries.map((entry) => entry.hook);
+    this.#twins = isDevelopment() ? entries.filter(hasTwin) : [];
+  }
+}
+
+interface Entry<H> {
+  hook: H;
+  site: Site;
+  /** The hook's source text, without the parts that depend on its file. */
+  code: string;
 }
 
 function isDevelopment(): boolean {
@@ -138,6 +178,14 @@ function isGlobal(app: object): boolean {
   return Reflect.ownKeys(globalThis).some(
     (key) => Reflect.getOwnPropertyDescriptor(globalThis, key)?.value === app,
   );
+}
+
+function exists(file: string | undefined): boolean {
+  try {
+    return file !== undefined && statSync(file).isFile();
+  } catch {
+    return false;
+  }
 }
 
 function variable(name: string): string | undefined {

@@ -2,7 +2,7 @@
 // real development servers.
 
 import assert from "node:assert/strict";
-import { mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, renameSync, rmSync, utimesSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { it, type TestContext } from "node:test";
@@ -82,6 +82,26 @@ for (const [loader, evaluate] of Object.entries(LOADERS)) {
     assert.deepEqual(log, ["kept1", "kept2", "new1", "new2"]);
   });
 
+  it(`follows a hook to another file with ${loader}`, async (t) => {
+    const { directory, load, run, log } = project(t, evaluate);
+    const hook = 'shop.aroundTask((_, run) => (log.push("hook"), run()));';
+    const calls = async (): Promise<number> => (await run(), log.splice(0).length);
+    await load("mail", 'define("mail", () => {});');
+    await load("first", hook);
+    await load("second", hook);
+    assert.equal(await calls(), 2);
+    // The clock of the file system can lag, so that the edit would seem older than the hook.
+    const loadedMs = Date.now();
+    while (Date.now() <= loadedMs + 1) await nextTurn();
+    await load("first", "");
+    utimesSync(join(directory, "first.mjs"), new Date(), new Date());
+    assert.equal(await calls(), 1);
+    renameSync(join(directory, "second.mjs"), join(directory, "renamed.mjs"));
+    await load("renamed");
+    await load("renamed", hook.replace('"hook"', '"changed"'));
+    assert.equal(await calls(), 1);
+  });
+
   it(`follows a task to a renamed file with ${loader}`, async (t) => {
     const { directory, load } = project(t, evaluate);
     await load("mail", 'define("mail", () => {});');
@@ -103,6 +123,16 @@ for (const [loader, evaluate] of Object.entries(LOADERS)) {
     assert.equal(await run(), "first");
   });
 }
+
+it("keeps the hook of an edited module that nothing reloads", async (t) => {
+  const { directory, load, run, log } = project(t, (path) => import(pathToFileURL(path).href));
+  const hook = 'shop.aroundTask((_, run) => (log.push("hook"), run()));';
+  await load("mail", `define("mail", () => {}); ${hook}`);
+  await load("other", hook);
+  rmSync(join(directory, "mail.mjs"));
+  await run();
+  assert.equal(log.length, 2);
+});
 
 it("rejects a duplicate after a top-level await", async (t) => {
   const { load } = project(t, LOADERS["ES modules"]);
