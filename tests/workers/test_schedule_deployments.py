@@ -12,6 +12,7 @@ from harness.processes import ROOT, poll
 from harness.sdks import SDKS, Project, unpack
 
 QUEUES = ("mail", "reports")
+EVERY_SECOND = "* * * * * *"
 
 
 class Shop:
@@ -21,8 +22,8 @@ class Shop:
         self.project = project
         self.edition = edition
 
-    def start(self, release, queues=QUEUES):
-        workers = [self._worker(release, queue) for queue in queues]
+    def start(self, release, queues=QUEUES, cron=EVERY_SECOND):
+        workers = [self._worker(release, queue, cron) for queue in queues]
         for worker in workers:
             worker.wait_until(self.node, "ready")
         poll(f"the schedules of {release}", lambda: self.active() >= names(release))
@@ -35,6 +36,9 @@ class Shop:
 
     def active(self):
         return {view["name"] for view in self._schedules() if not view["paused"]}
+
+    def expressions(self):
+        return {view["spec"]["cron"] for view in self._schedules()}
 
     def undeclared(self):
         return {view["name"] for view in self._schedules() if "undeclared" in view}
@@ -52,9 +56,9 @@ class Shop:
     def _schedules(self):
         return self.node.get("/v1/schedules")["schedules"]
 
-    def _worker(self, release, queue):
+    def _worker(self, release, queue, cron):
         flags = ("--queue", queue, "--processes", "1")
-        env = {"SUITE_RELEASE": release, "SUITE_EDITION": self.edition}
+        env = {"SUITE_RELEASE": release, "SUITE_EDITION": self.edition, "SUITE_CRON": cron}
         return self.project.worker(self.sdk, "shop", self.node.url, *flags, module="digests", env=env)
 
 
@@ -107,6 +111,14 @@ def test_each_task_runs_once_per_tick_unless_both_versions_are_connected(shop):
         twice = [tick for tick in ticks if runs[tick] > 1]
         assert max(runs.values()) == 2
         assert [tick for tick in twice if not both_from <= tick <= both_until] == []
+
+
+def test_the_remaining_workers_restore_their_schedules_after_a_canary(shop):
+    shop.start("weekly", QUEUES[:1])
+    canary = shop.start("weekly", QUEUES[:1], cron="0 8 * * *")
+    poll("the canary's expression", lambda: shop.expressions() == {"0 8 * * *"})
+    shop.stop(canary)
+    poll("the original expression", lambda: shop.expressions() == {EVERY_SECOND})
 
 
 def test_a_rollback_to_an_older_sdk_resumes_its_schedules_and_reports_the_newer_ones(shop, stack, tmp_path):

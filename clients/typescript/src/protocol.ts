@@ -225,6 +225,8 @@ export interface SyncResponse {
   lease_ms: number;
   /** True if the leader granted the lease, so that a disconnect tolerance may be added to it. */
   from_leader?: boolean;
+  /** True if another version of the app may have replaced the schedules. Unset if the leader cannot tell. */
+  other_version?: boolean;
   starts: Start[];
   cancel: AttemptId[];
   /** The attempts in `cancel` whose tasks have finished as lost. */

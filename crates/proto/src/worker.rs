@@ -157,6 +157,8 @@ pub struct AppDeclaration {
     pub other_kinds: Vec<String>,
     /// All schedules that the loaded code declares, including those of tasks that this worker does not run.
     pub schedules: Vec<crate::schedule::ScheduleName>,
+    /// A digest of the definitions of these schedules, which distinguishes the versions of the code.
+    pub schedules_digest: String,
     /// True if the leader pauses these schedules once another version of the code omits them.
     pub pause_undeclared: bool,
 }
@@ -296,6 +298,11 @@ pub struct SyncResponse {
     /// The ends that are accepted only after the worker has uploaded their values, for the first time or again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upload: Vec<AttemptId>,
+    /// True if another version of the worker's application may have replaced its schedules. When the value
+    /// changes to false, the worker applies them again. Not set while the leader cannot tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
+    pub other_version: Option<bool>,
     /// The number of queued or deferred worker tasks of each kind that a relay has named and may submit. Set only for relays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
@@ -474,6 +481,7 @@ impl SyncRequest {
             ("schedules of the app", app.map_or(0, |app| app.schedules.len()), KINDS_MAX),
             ("bytes in the name of the app", app.map_or(0, |app| app.name.len()), 256),
             ("bytes in the entry point", app.map_or(0, |app| app.entry_point.len()), 64),
+            ("bytes in the digest of the schedules", app.map_or(0, |app| app.schedules_digest.len()), 64),
             ("labels", self.labels.len(), 32),
             ("attempts in holding", self.holding.len(), 2 * SLOTS_MAX as usize),
             ("attempts in transferring", self.transferring.len(), 2 * SLOTS_MAX as usize),

@@ -15,5 +15,5 @@ async function recordTick() {
 
 for (const queue of ["mail", "reports"]) {
   const task = app.task(queue, { queue }, recordTick);
-  app.schedule(`${queue}-${process.env.SUITE_RELEASE}`, "* * * * * *", task.step());
+  app.schedule(`${queue}-${process.env.SUITE_RELEASE}`, process.env.SUITE_CRON, task.step());
 }

@@ -19,4 +19,4 @@ def record_tick() -> None:
 
 for queue in ("mail", "reports"):
     task = app.task(name=queue, queue=queue)(record_tick)
-    app.schedule(f"{queue}-{os.environ['SUITE_RELEASE']}", "* * * * * *", task.step())
+    app.schedule(f"{queue}-{os.environ['SUITE_RELEASE']}", os.environ["SUITE_CRON"], task.step())

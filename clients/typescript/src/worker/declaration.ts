@@ -15,18 +15,26 @@ export interface Declaration {
   entry_point: string;
   other_kinds: string[];
   schedules: string[];
+  schedules_digest: string;
   pause_undeclared: boolean;
 }
 
 /** Returns the declaration of a worker that loads `target` and runs `kinds`, unless it would be incomplete. */
 export function declarationOf(app: Description, target: string, kinds: string[]): Declaration | undefined {
-  if (app.name === undefined || app.schedules.length > SCHEDULES_MAX) return undefined;
   const selected = new Set(kinds);
+  const otherKinds = app.kinds.filter((kind) => !selected.has(kind));
+  if (app.name === undefined || app.schedules.length > SCHEDULES_MAX || otherKinds.length > KINDS_MAX)
+    return undefined;
   return {
     name: app.name,
-    entry_point: createHash("sha256").update(moduleName(target)).digest("hex").slice(0, 16),
-    other_kinds: app.kinds.filter((kind) => !selected.has(kind)).slice(0, KINDS_MAX),
+    entry_point: digestOf(moduleName(target)),
+    other_kinds: otherKinds,
     schedules: app.schedules.map(([name]) => name).sort(),
+    schedules_digest: digestOf(String(app.schedules.map((entry) => JSON.stringify(entry)).sort())),
     pause_undeclared: app.pausesUndeclared ?? false,
   };
+}
+
+function digestOf(text: string): string {
+  return createHash("sha256").update(text).digest("hex").slice(0, 16);
 }

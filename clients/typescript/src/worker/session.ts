@@ -77,6 +77,8 @@ export class Session implements PoolListener {
   readonly finished: Promise<void>;
   /** Resolves when the cluster first accepts the worker. */
   readonly connected: Promise<void>;
+  /** Called when the last worker of another version of the app has gone. */
+  onSoleVersion: () => void = () => undefined;
   readonly #connection: Connection;
   readonly #pool: Pool;
   #identity = "";
@@ -107,6 +109,7 @@ export class Session implements PoolListener {
   #failures = 0;
   #loggedError: string | undefined;
   #isLeaving = false;
+  #hasOtherVersion = false;
   #problems: string[] = [];
   #relayProblem: string | undefined;
 
@@ -336,6 +339,8 @@ export class Session implements PoolListener {
   #apply(response: SyncResponse, statement: Statement, sentAt: number): boolean {
     if (this.#leaseMs === undefined || this.#loggedError) log("info", `connected as ${response.worker}`);
     this.#onConnected();
+    if (this.#hasOtherVersion && response.other_version === false && !this.#isLeaving) this.onSoleVersion();
+    this.#hasOtherVersion = response.other_version ?? this.#hasOtherVersion;
     if (this.#failures > 0) this.#uploads.retryNow();
     this.#leaseMs = response.lease_ms;
     this.#failures = 0;

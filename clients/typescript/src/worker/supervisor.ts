@@ -136,9 +136,9 @@ async function serve(
     await declare(connection, schedules, signal, onProblem);
   };
   let declared = apply(description, done.signal);
-  const onReloaded = (next: Description): void => {
-    log("info", `reloaded ${options.target}`);
-    replaceRelay(next);
+  let current = description;
+  const applyAgain = (next: Description): void => {
+    current = next;
     done.abort();
     done = new AbortController();
     declared = apply(next, done.signal);
@@ -147,6 +147,13 @@ async function serve(
     } catch (error) {
       onProblem(messageOf(error));
     }
+  };
+  // The other version, such as a canary, may have replaced the schedules.
+  session.onSoleVersion = () => applyAgain(current);
+  const onReloaded = (next: Description): void => {
+    log("info", `reloaded ${options.target}`);
+    replaceRelay(next);
+    applyAgain(next);
   };
   signals.reloads.addEventListener("reload", () => pool.reload(onReloaded));
   const finished = new AbortController();

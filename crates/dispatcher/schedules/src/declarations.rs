@@ -6,6 +6,9 @@
 //!
 //! A schedule is reviewed before each of its ticks, so that a rename neither repeats nor drops a tick. A
 //! background scan finds the changes between ticks.
+//!
+//! **Invariant:** a tick belongs either to the omitted schedules or to the added ones. Workers apply schedules
+//! one at a time, so the added ones are *staged*, and skip their ticks, until all of them are in effect.
 
 use std::collections::BTreeSet;
 
@@ -17,19 +20,19 @@ use proto::worker::AppDeclaration;
 use task_engine::{Control, Engine, Now};
 use task_store::{Declaration, Schedule};
 
-use crate::Schedules;
 use crate::evidence::{self, Evidence, Omission, Successor};
-use crate::stalls::{SCAN_PAUSE, SCHEDULES_PER_TICK, StallCause, waiting_runs};
+use crate::stalls::{SCAN_PAUSE, SCHEDULES_PER_TICK, waiting_runs};
+use crate::{Loaded, Schedules};
 
-/// Time for which a run must have waited without any worker before its task counts as deleted, in
-/// milliseconds. Until then, the run may still cause an autoscaler to start a worker that declares the schedule.
-const DELETED_TASK_MS: u64 = 3_600_000;
+/// Upper bound on the time for which a schedule is staged, in milliseconds. A worker can apply hundreds of
+/// schedules in this time, so one that is still missing has probably been rejected.
+const STAGED_MS: u64 = 10_000;
 
 /// Number of undeclared schedules that the status names. `taskd schedule list` shows all.
 const DESCRIBED_MAX: usize = 3;
 
 /// Upper bound on the size of a stored [`Declaration`] without its texts.
-const DECLARATION_BYTES: usize = 104;
+const DECLARATION_BYTES: usize = 121;
 
 /// The state of the background scan.
 #[derive(Debug, Default)]
@@ -53,7 +56,11 @@ impl Declarations {
 enum Action {
     /// Store the declaration, which also ends an automatic pause.
     Declare(Declaration),
-    Pause,
+    /// Record that an SDK without declarations has applied the schedule too.
+    Share,
+    Pause {
+        is_task_deleted: bool,
+    },
 }
 
 impl Schedules {
@@ -95,16 +102,37 @@ impl Schedules {
                 self.end_automatic_pause(engine, now, key);
                 engine.change_schedule(key, |schedule| schedule.declaration = Some(Box::new(declaration)));
             }
-            Some(Action::Pause) => {
+            Some(Action::Share) => set_exclusive(engine, key, false),
+            Some(Action::Pause { is_task_deleted }) => {
                 let name = schedule.name();
                 tracing::warn!(target: "dispatcher::schedules", schedule = %name, "paused an undeclared schedule");
                 // Unlike an operator's pause, this drops a due tick: the renamed schedule runs it.
                 engine.change_schedule(key, |schedule| {
                     schedule.paused = true;
-                    schedule.declaration.iter_mut().for_each(|stored| stored.has_paused = true);
+                    if let Some(stored) = &mut schedule.declaration {
+                        stored.has_paused = true;
+                        stored.is_task_deleted = is_task_deleted;
+                    }
                 });
                 self.arm(engine, now, key);
             }
+        }
+    }
+
+    /// Skips the due ticks of a staged schedule. The schedule that it may replace still runs them.
+    pub(crate) fn skip_while_staged(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
+        let Some((loaded, schedule)) = self.loaded.get(&key).zip(engine.db().schedule_at(key)) else {
+            return;
+        };
+        let Some(tick_ms) = loaded.next_ms.filter(|ms| *ms <= now.wall_ms.min(loaded.staged_until_ms)) else {
+            return;
+        };
+        if let Evidence::Declared(Some(app)) = evidence::about(engine, now, schedule)
+            && app.pause_undeclared
+            && engine.has_feature(Feature::UndeclaredSchedules)
+            && !self.are_all_in_effect(engine, app, tick_ms)
+        {
+            engine.change_schedule(key, |schedule| schedule.progress.skip_until(now.wall_ms));
         }
     }
 
@@ -119,19 +147,25 @@ impl Schedules {
     ) {
         let Some(schedule) = engine.db().schedule_at(key) else { return };
         let is_declared = matches!(evidence::about(engine, now, schedule), Evidence::Declared(_));
+        if let Some(loaded) = self.loaded.get_mut(&key) {
+            if is_new {
+                loaded.stage(now);
+            } else {
+                loaded.reapplied_at = Some(now.at);
+            }
+            if !is_declared {
+                loaded.applied_at = Some(now.at);
+            }
+        }
         if is_declared {
             self.review_declaration(engine, now, key, room);
-        } else if let Some(loaded) = self.loaded.get_mut(&key) {
-            loaded.applied_at = Some(now.at);
         }
         let Some(stored) = engine.db().schedule_at(key).and_then(|it| it.declaration.as_ref()) else {
             return;
         };
         let is_exclusive = is_declared && (is_new || stored.is_exclusive);
         if is_exclusive != stored.is_exclusive {
-            engine.change_schedule(key, |schedule| {
-                schedule.declaration.iter_mut().for_each(|stored| stored.is_exclusive = is_exclusive);
-            });
+            set_exclusive(engine, key, is_exclusive);
         }
     }
 
@@ -146,6 +180,9 @@ impl Schedules {
             schedule.progress.skip_until(now.wall_ms);
         });
         self.mark_active(now, key);
+        if let Some(loaded) = self.loaded.get_mut(&key) {
+            loaded.stage(now);
+        }
         self.arm(engine, now, key);
         true
     }
@@ -159,6 +196,9 @@ impl Schedules {
 
     /// Updates what is known about a schedule, and returns the change that its record needs.
     fn examine(&mut self, engine: &Engine, now: Now, schedule: &Schedule) -> Option<Action> {
+        if self.is_newly_shared(engine, schedule) {
+            return Some(Action::Share);
+        }
         let evidence = evidence::about(engine, now, schedule);
         if undeclared_app(schedule, &evidence).is_some() {
             self.declarations.undeclared.insert(schedule.name().clone());
@@ -176,9 +216,21 @@ impl Schedules {
                     .then_some(Action::Declare(declaration))
             }
             Evidence::Omitted(omission) => {
-                self.may_pause(engine, now, schedule, &omission).then_some(Action::Pause)
+                let is_task_deleted = !omission.successor?.has_task;
+                self.may_pause(engine, now, schedule, &omission).then_some(Action::Pause { is_task_deleted })
             }
         }
+    }
+
+    /// Returns true if a worker without a declaration has probably applied an exclusive schedule. A request does
+    /// not name its worker, but workers apply their schedules shortly before or after they connect.
+    fn is_newly_shared(&self, engine: &Engine, schedule: &Schedule) -> bool {
+        let Some(stored) = schedule.declaration.as_ref().filter(|it| it.is_exclusive) else { return false };
+        let Some(applied) = self.loaded.get(&schedule.key()).and_then(|it| it.reapplied_at) else {
+            return false;
+        };
+        evidence::older_workers(engine, schedule, &stored.app)
+            .any(|joined| joined.max(applied).since(joined.min(applied)) <= engine.workers().lease())
     }
 
     fn may_pause(&self, engine: &Engine, now: Now, schedule: &Schedule, omission: &Omission<'_>) -> bool {
@@ -197,7 +249,6 @@ impl Schedules {
             && knows_workers
             && !expects_worker
             && !omission.has_older_worker
-            && (successor.has_task || self.is_task_deleted(engine, now, schedule))
             && self.is_superseded(engine, now, schedule, successor.app, loaded.next_ms.unwrap_or(u64::MAX))
     }
 
@@ -210,28 +261,35 @@ impl Schedules {
         app: &AppDeclaration,
         tick_ms: u64,
     ) -> bool {
-        let in_effect = |name: &ScheduleName| {
-            let schedule = engine.db().schedule(name).filter(|it| !it.is_paused_automatically())?;
-            let loaded = self.loaded.get(&schedule.key()).filter(|it| it.active_since_ms < tick_ms)?;
-            Some((schedule, &loaded.ticks))
-        };
-        if app.schedules.iter().all(|name| in_effect(name).is_some()) {
+        if self.are_all_in_effect(engine, app, tick_ms) {
             return true;
         }
-        // Workers apply their schedules one at a time, and some may be rejected.
+        // If a schedule was rejected, it may be the replacement, unless another one does the same work.
+        let mut accepted = app.schedules.iter().filter_map(|name| self.in_effect(engine, name, tick_ms));
         tick_ms <= now.wall_ms
-            && app.schedules.iter().filter_map(in_effect).any(|(new, ticks)| {
+            && accepted.any(|(new, loaded)| {
                 !new.paused
+                    && loaded.staged_until_ms < tick_ms
                     && new.spec.task.kind == old.spec.task.kind
                     && new.spec.task.payload == old.spec.task.payload
-                    && ticks.next_after(tick_ms.saturating_sub(1)) == Some(tick_ms)
+                    && loaded.ticks.next_after(tick_ms.saturating_sub(1)) == Some(tick_ms)
             })
     }
 
-    fn is_task_deleted(&self, engine: &Engine, now: Now, schedule: &Schedule) -> bool {
-        let oldest = waiting_runs(engine, schedule.name()).next();
-        oldest.is_some_and(|run| now.wall_ms.saturating_sub(run.waits_since_ms()) >= DELETED_TASK_MS)
-            && matches!(self.stall(engine, now, schedule), Some((StallCause::NoNode, _)))
+    fn are_all_in_effect(&self, engine: &Engine, app: &AppDeclaration, tick_ms: u64) -> bool {
+        app.schedules.iter().all(|name| self.in_effect(engine, name, tick_ms).is_some())
+    }
+
+    /// Returns a schedule if it was applied or resumed before `tick_ms`.
+    fn in_effect<'a>(
+        &'a self,
+        engine: &'a Engine,
+        name: &ScheduleName,
+        tick_ms: u64,
+    ) -> Option<(&'a Schedule, &'a Loaded)> {
+        let schedule = engine.db().schedule(name).filter(|it| !it.is_paused_automatically())?;
+        let loaded = self.loaded.get(&schedule.key()).filter(|it| it.active_since_ms < tick_ms)?;
+        Some((schedule, loaded))
     }
 
     /// Describes the first few undeclared schedules, and counts the others.
@@ -253,6 +311,18 @@ impl Schedules {
     }
 }
 
+impl Loaded {
+    const fn stage(&mut self, now: Now) {
+        self.staged_until_ms = now.wall_ms.saturating_add(STAGED_MS);
+    }
+}
+
+fn set_exclusive(engine: &mut Control<'_>, key: u128, is_exclusive: bool) {
+    engine.change_schedule(key, |schedule| {
+        schedule.declaration.iter_mut().for_each(|stored| stored.is_exclusive = is_exclusive);
+    });
+}
+
 /// Returns the description of an undeclared schedule as one sentence, and `None` for any other schedule.
 pub(crate) fn undeclared_message(engine: &Engine, now: Now, schedule: &Schedule) -> Option<String> {
     describe(engine, now, schedule).map(|(state, hint)| format!("{state}; hint: {hint}"))
@@ -272,7 +342,9 @@ fn describe(engine: &Engine, now: Now, schedule: &Schedule) -> Option<(String, S
     let evidence = evidence::about(engine, now, schedule);
     let app = undeclared_app(schedule, &evidence)?.escape_debug();
     let name = schedule.name();
-    let remove = format!("if it is obsolete, run taskd schedule remove {name}");
+    let cancel =
+        waiting_runs(engine, name).next().map(|_| format!("taskd task cancel --schedule {name} and "));
+    let remove = format!("if it is obsolete, run {}taskd schedule remove {name}", cancel.unwrap_or_default());
     if schedule.paused {
         let hint = format!("{remove}; to keep it running, run taskd schedule resume {name}");
         return Some((format!("paused because the app {app} no longer declares it"), hint));

@@ -1,10 +1,11 @@
-//! What the connected workers reveal about whether a schedule is still in its application's code.
+//! Determines from the connected workers whether a schedule is still in its application's code.
 //!
 //! A wrong pause loses work, so the rules are asymmetric. Any worker of the application prevents a pause by
 //! declaring the schedule, or by sending no declaration. Only a *successor* can cause one: a worker of the
 //! schedule's owner that has loaded the same entry point as the code that declared it. Another entry point
 //! may import only some of the application's modules.
 
+use clock::Instant;
 use proto::worker::AppDeclaration;
 use task_engine::{Deployment, Engine, Now};
 use task_store::{Declaration, Schedule};
@@ -33,7 +34,7 @@ pub(crate) struct Omission<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Successor<'a> {
     pub(crate) app: &'a AppDeclaration,
-    /// True if it defines the schedule's task. Otherwise the task was deleted, or its module was not imported.
+    /// True if it defines the schedule's task. A declaration also lists the tasks of other queues.
     pub(crate) has_task: bool,
 }
 
@@ -55,7 +56,19 @@ pub(crate) fn declaration_of(app: &AppDeclaration, schedule: &Schedule) -> Decla
         may_pause: app.pause_undeclared,
         is_exclusive: schedule.declaration.as_ref().is_some_and(|stored| stored.is_exclusive),
         has_paused: false,
+        is_task_deleted: false,
     }
+}
+
+/// Returns the times at which workers of `app` that send no declaration have last connected.
+pub(crate) fn older_workers<'a>(
+    engine: &'a Engine,
+    schedule: &'a Schedule,
+    app: &'a str,
+) -> impl Iterator<Item = Instant> {
+    let deployments = engine.workers().deployments();
+    let all = [app, &schedule.spec.task.kind].into_iter().flat_map(|it| deployments.without_declaration(it));
+    all.filter(move |(it, _)| works_for(it, schedule, app)).map(|(_, joined)| joined)
 }
 
 fn declared<'a>(engine: &'a Engine, schedule: &Schedule) -> Option<Evidence<'a>> {
@@ -100,8 +113,7 @@ fn omission<'a>(engine: &'a Engine, now: Now, schedule: &'a Schedule) -> Option<
         Some(Successor { app, has_task: has_task(it) })
     });
     let successor = successors.max_by_key(|successor| successor.has_task);
-    let mut older = deployments.without_declaration(app).chain(deployments.without_declaration(kind));
-    let has_older_worker = older.any(|it| works_for(it, schedule, app));
+    let has_older_worker = older_workers(engine, schedule, app).next().is_some();
     let is_rolled_back = has_older_worker && stored.is_some_and(|stored| stored.is_exclusive);
     // Workers that have nothing to do with the schedule reveal nothing while its own are scaled to zero.
     let is_omitted =

@@ -88,4 +88,8 @@ struct Loaded {
     declared_at: Option<Instant>,
     /// Time at which the schedule was last applied while no worker declared it.
     applied_at: Option<Instant>,
+    /// Time at which a request last applied the existing schedule.
+    reapplied_at: Option<Instant>,
+    /// Time up to which a new or resumed schedule waits for the others of its application, in Unix milliseconds.
+    staged_until_ms: u64,
 }

@@ -73,6 +73,8 @@ impl Schedules {
                     active_since_ms: 0,
                     declared_at: None,
                     applied_at: None,
+                    reapplied_at: None,
+                    staged_until_ms: 0,
                 };
                 self.loaded.insert(key, loaded);
                 self.arm(engine, now, key);

@@ -150,6 +150,7 @@ def _declaration(app: App, config: dict[str, Any], kinds: list[str]) -> dict[str
         "entry_point": hashlib.sha256(os.fsencode(module)).hexdigest()[:16],
         "other_kinds": sorted(defined.difference(kinds))[:_KINDS_MAX],
         "schedules": sorted(app._scheduled),
+        "schedules_digest": hashlib.sha256(repr(sorted(app._schedules.items())).encode()).hexdigest()[:16],
         "pause_undeclared": app._defaults.pause_undeclared,
     }
 

@@ -100,6 +100,7 @@ class Supervisor:
         # A new leader sets `registered` only in one response, which can be lost.
         self._may_have_new_leader = False
         self._schedules: Schedules | None = None
+        self._has_other_version = False
         self._relay = RelayProcess(config.child, config.name)
         # Under `nohup`, the worker outlives its terminal.
         self._needs_terminal = _has_terminal() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN
@@ -297,7 +298,6 @@ class Supervisor:
             if self._link is None:
                 self._connect(self._settings())
             elif self._schedules and self._schedules.declared != description["schedules"]:
-                self._schedules.abandon()
                 self._apply_schedules()
 
     def _connect(self, settings: Settings) -> None:
@@ -309,6 +309,8 @@ class Supervisor:
         self._uploader.connect(settings)
 
     def _apply_schedules(self) -> None:
+        if self._schedules:
+            self._schedules.abandon()
         app = self._description
         self._schedules = Schedules(self._settings(), app["schedules"], app["retains_schedules"])
 
@@ -350,6 +352,11 @@ class Supervisor:
         self._may_have_new_leader = False
         if self._schedules and response.get("registered") and response.get("from_leader"):
             self._schedules.verify()
+        had_other_version = self._has_other_version
+        self._has_other_version = response.get("other_version", had_other_version)
+        if had_other_version and not self._has_other_version and not session.leaving:
+            # The other version, such as a canary, may have replaced the schedules.
+            self._apply_schedules()
         if is_first:
             kinds = ", ".join([*session.kinds[:16], *["..."] * (len(session.kinds) > 16)])
             log.info("worker %s is connected to %s and runs %s", response.get("worker"), endpoint.url, kinds)

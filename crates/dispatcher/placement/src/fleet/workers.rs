@@ -79,8 +79,18 @@ impl Fleet {
 
     /// Returns the first worker by name that runs a kind, and is neither absent nor drained.
     pub fn first_worker(&self, kind: &str) -> Option<&NodeId> {
-        let is_ready = |runner: &Runner| runner.seat != Some(Seat::Absent) && !runner.drained;
-        self.carriers.get(&worker_label(kind))?.iter().find(|worker| self.get(worker).is_some_and(is_ready))
+        self.ready_workers(kind).next().map(|(worker, _)| worker)
+    }
+
+    /// Returns the [size](Runner::size) of a kind's largest ready worker, unless none has offered any slots.
+    pub fn largest_worker_size(&self, kind: &str) -> Option<u32> {
+        self.ready_workers(kind).map(|(_, runner)| runner.size()).max().filter(|size| *size > 0)
+    }
+
+    fn ready_workers(&self, kind: &str) -> impl Iterator<Item = (&NodeId, &Runner)> + use<'_> {
+        let carriers = self.carriers.get(&worker_label(kind)).into_iter().flatten();
+        let workers = carriers.filter_map(|worker| Some((worker, self.get(worker)?)));
+        workers.filter(|(_, runner)| runner.seat != Some(Seat::Absent) && !runner.drained)
     }
 
     /// Returns the connected workers that run the kind of this need, whether or not they meet its other requirements.

@@ -7,8 +7,12 @@
 //! A query does not follow the order of the queue. If tasks compete for several keys, or for one key with
 //! different numbers of slots, the queue may therefore start a different set of them.
 //!
-//! The workers of one application can keep a shared key exhausted indefinitely, and the tasks of another get
-//! their turn only if they have a worker. A kind that waits for such a key therefore counts at least one task.
+//! Commands, or the workers of one application, can keep a shared key exhausted indefinitely, and the tasks of
+//! another application get their turn only if they have a worker. A kind that waits for such a key therefore
+//! counts at least one task.
+//!
+//! More workers cannot start a task that is larger than all connected ones. Its kind still counts one slot,
+//! because without any worker their size would be unknown, and the autoscaler would start them all again.
 
 mod groups;
 
@@ -76,6 +80,8 @@ struct Tally<'a> {
     rates: BTreeMap<&'a str, Usage<'a>>,
     limits: BTreeMap<Cow<'a, str>, Usage<'a>>,
     blocked: Vec<Blocked<'a>>,
+    /// The kinds with tasks that are larger than all of their workers.
+    oversized: BTreeSet<&'a str>,
 }
 
 impl<'a> Tally<'a> {
@@ -107,10 +113,13 @@ impl<'a> Demand<'a> {
         for (kind, groups) in queued {
             *slots.entry(kind).or_default() += self.startable_slots(kind, groups, groups_max, &mut tally);
         }
+        for kind in std::mem::take(&mut tally.oversized) {
+            slots.entry(kind).and_modify(|slots| *slots = (*slots).max(1));
+        }
         for Blocked { task, condition, worker } in std::mem::take(&mut tally.blocked) {
-            if tally.of(&condition).workers.iter().any(|other| Some(*other) != worker)
-                && let Some(slots) = slots.get_mut(task.spec.kind.as_str())
-            {
+            let is_contested = self.conditions.groups.has_command_for(&condition)
+                || tally.of(&condition).workers.iter().any(|other| Some(*other) != worker);
+            if is_contested && let Some(slots) = slots.get_mut(task.spec.kind.as_str()) {
                 *slots = u64::from(task.slots()).max(*slots);
             }
         }
@@ -120,12 +129,13 @@ impl<'a> Demand<'a> {
     /// Returns the slots of the tasks that could start in up to `groups_max` groups of one kind.
     fn startable_slots(
         self,
-        kind: &str,
+        kind: &'a str,
         groups: &KindGroups,
         groups_max: usize,
         tally: &mut Tally<'a>,
     ) -> u64 {
         let worker = self.fleet.first_worker(kind);
+        let size_max = self.fleet.largest_worker_size(kind);
         let quota = self
             .fleet
             .of_kind(kind)
@@ -139,6 +149,13 @@ impl<'a> Demand<'a> {
             let Some(group) = next.filter(|_| quota_room > 0) else { break };
             next = groups.after(group);
             let Some(task) = groups.oldest(group).and_then(|order| self.queued_task(order)) else { continue };
+            if worker.is_none() && self.is_deleted(task) {
+                continue;
+            }
+            if size_max.is_some_and(|size| size < task.slots()) {
+                tally.oversized.insert(kind);
+                continue;
+            }
             let mut conditions = conditions_of(task);
             let mut rooms = Vec::new();
             for condition in &conditions {
@@ -178,6 +195,13 @@ impl<'a> Demand<'a> {
             Condition::Overlap { .. } => UNLIMITED,
         };
         room.saturating_sub(counted)
+    }
+
+    /// Returns true if the task is a run of a schedule that was deleted from the code together with its task.
+    fn is_deleted(self, task: &Task) -> bool {
+        let schedule = task.spec.origin.as_ref().and_then(|origin| self.db.schedule(&origin.schedule));
+        let declaration = schedule.filter(|it| it.spec.task.kind == task.spec.kind).map(|it| &it.declaration);
+        declaration.and_then(Option::as_ref).is_some_and(|stored| stored.is_task_deleted)
     }
 
     /// Returns the task at a position in the order of submission. It remains `retrying` after its backoff.

@@ -51,6 +51,16 @@ impl Workers {
             .find_map(|(name, worker)| (worker.principal == task.owner || runs_kind(name)).then_some(name))
     }
 
+    /// Returns whether a worker's application has another version with different schedules, or has just had
+    /// one. Returns `None` if the worker has no declaration, or if others may still be reconnecting.
+    pub(crate) fn has_other_version(&self, now: Now, worker: &NodeId, serving: Duration) -> Option<bool> {
+        if !self.are_all_known(serving) {
+            return None;
+        }
+        // Every connected worker receives a response within this time, so none misses a short-lived version.
+        self.deployments.has_other_version(worker, now.at, self.silence_max())
+    }
+
     /// Returns the distinct problems that the connected workers report.
     pub fn problems(&self) -> Vec<Finding> {
         // Problems are taken round-robin, so that one application cannot hide those of another.

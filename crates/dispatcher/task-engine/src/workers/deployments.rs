@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use clock::Instant;
 use proto::NodeId;
@@ -23,6 +24,15 @@ pub struct Deployment {
 }
 
 impl Deployment {
+    /// Returns true if both have loaded the same module of an application, but with different schedules.
+    fn is_other_version_of(&self, other: &Self) -> bool {
+        let (Some(app), Some(other_app)) = (&self.app, &other.app) else { return false };
+        self.principal == other.principal
+            && app.name == other_app.name
+            && app.entry_point == other_app.entry_point
+            && app.schedules_digest != other_app.schedules_digest
+    }
+
     fn keys(&self) -> BTreeSet<Key> {
         let Some(app) = &self.app else {
             return self.kinds.iter().map(|kind| Key::no_declaration(kind)).collect();
@@ -51,6 +61,12 @@ struct Group {
     workers: usize,
     /// The time of the latest request from any of the workers.
     seen: Instant,
+    /// The time of the newest worker's first request.
+    joined: Instant,
+    /// The number of groups that run another version.
+    other_versions: usize,
+    /// The time of the latest request from such a group that has been removed.
+    other_version_seen: Option<Instant>,
 }
 
 /// The deployments that have workers.
@@ -90,9 +106,25 @@ impl Deployments {
             }
             self.next_id
         });
-        let group = self.groups.entry(id).or_insert(Group { deployment, workers: 0, seen: now });
+        let mut other_versions = 0;
+        if !self.groups.contains_key(&id) {
+            self.change_other_versions(&deployment, |other| {
+                other.other_versions += 1;
+                other_versions += 1;
+            });
+        }
+        let new = Group {
+            deployment,
+            workers: 0,
+            seen: now,
+            joined: now,
+            other_versions,
+            other_version_seen: None,
+        };
+        let group = self.groups.entry(id).or_insert(new);
         group.workers += 1;
         group.seen = now;
+        group.joined = now;
         self.of_worker.insert(worker.clone(), id);
     }
 
@@ -112,7 +144,30 @@ impl Deployments {
                 self.index.remove(&key);
             }
         }
-        self.groups.remove(&id);
+        let Some(removed) = self.groups.remove(&id) else { return };
+        self.change_other_versions(&removed.deployment, |other| {
+            other.other_versions -= 1;
+            other.other_version_seen = other.other_version_seen.max(Some(removed.seen));
+        });
+    }
+
+    fn change_other_versions(&mut self, deployment: &Deployment, mut change: impl FnMut(&mut Group)) {
+        let Some(app) = &deployment.app else { return };
+        for id in self.index.get(&Key::App(app.name.clone())).into_iter().flatten() {
+            if let Some(other) = self.groups.get_mut(id)
+                && other.deployment.is_other_version_of(deployment)
+            {
+                change(other);
+            }
+        }
+    }
+
+    /// Returns whether another version than a worker's has workers, or has sent a request `within` this time.
+    /// Returns `None` if the worker has no declaration.
+    pub(super) fn has_other_version(&self, worker: &NodeId, now: Instant, within: Duration) -> Option<bool> {
+        let group = self.groups.get(self.of_worker.get(worker)?).filter(|it| it.deployment.app.is_some())?;
+        let is_recent = group.other_version_seen.is_some_and(|seen| now.since(seen) <= within);
+        Some(group.other_versions > 0 || is_recent)
     }
 
     /// Returns the deployments that declare a schedule.
@@ -126,9 +181,9 @@ impl Deployments {
     }
 
     /// Returns the deployments whose schedules are unknown, and that have a kind that equals `name` up to the
-    /// first dot.
-    pub fn without_declaration(&self, name: &str) -> impl Iterator<Item = &Deployment> + use<'_> {
-        self.find(&Key::no_declaration(name)).map(|group| &*group.deployment)
+    /// first dot. Each comes with the time at which its newest worker connected.
+    pub fn without_declaration(&self, name: &str) -> impl Iterator<Item = (&Deployment, Instant)> + use<'_> {
+        self.find(&Key::no_declaration(name)).map(|group| (&*group.deployment, group.joined))
     }
 
     fn find(&self, key: &Key) -> impl Iterator<Item = &Group> + use<'_> {

@@ -6,7 +6,7 @@ use proto::ScheduleId;
 use proto::level::{SEVENTH, SIXTH};
 use proto::schedule::{Misfire, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView};
 use proto::task::TaskSpec;
-use proto::worker::AppDeclaration;
+use proto::worker::{AppDeclaration, SyncResponse};
 use task_engine::WorkerSync;
 use task_engine::testing::workers::{FENCE_MS, KIND, Worker, task};
 use task_engine::testing::{LeaderCore as _, levels};
@@ -44,9 +44,9 @@ fn code(schedules: &[&str]) -> Code {
     let app = AppDeclaration {
         name: "shop".to_owned(),
         entry_point: "main".to_owned(),
-        other_kinds: Vec::new(),
         schedules: schedules.clone(),
         pause_undeclared: true,
+        ..AppDeclaration::default()
     };
     Code { principal: OWNER, kind: KIND, schedules, app: Some(app) }
 }
@@ -149,6 +149,16 @@ impl Site {
         work.undeclared_schedules.into_iter().map(|finding| finding.problem).collect()
     }
 
+    fn other_version(&mut self, name: &str) -> Option<bool> {
+        let (worker, principal) = self.workers.get_mut(name).unwrap();
+        sync(&mut self.leader, worker, principal).other_version
+    }
+
+    fn usable_slots(&self) -> u64 {
+        let kinds = self.leader.core.workers(self.leader.now(), false).kinds;
+        kinds.iter().find(|view| view.kind == KIND).and_then(|view| view.usable_slots).unwrap()
+    }
+
     #[track_caller]
     fn assert_only_reported(&self, name: &str) {
         assert!(!self.view(name).paused && self.view(name).undeclared.is_some());
@@ -166,7 +176,7 @@ impl Site {
     }
 }
 
-fn sync(leader: &mut Leader, worker: &mut Worker, principal: &str) {
+fn sync(leader: &mut Leader, worker: &mut Worker, principal: &str) -> SyncResponse {
     worker.request.seq += 1;
     let sync = WorkerSync {
         id: worker.id.clone(),
@@ -177,7 +187,7 @@ fn sync(leader: &mut Leader, worker: &mut Worker, principal: &str) {
         uploads: Default::default(),
     };
     leader.core.begin_sync(leader.now(), sync, leader.log_state).unwrap();
-    leader.respond(worker).unwrap();
+    leader.respond(worker).unwrap()
 }
 
 fn pause() -> ScheduleOrder {
@@ -221,6 +231,42 @@ fn a_tick_between_the_requests_that_apply_several_schedules_runs_once() {
 }
 
 #[test]
+fn a_rename_that_changes_the_task_switches_all_schedules_at_one_tick() {
+    let version = |kind, schedules| Code { kind, ..code(schedules) };
+    // The tick at 15 s comes before, between or after the two requests.
+    for delay_ms in (3_000..5_400).step_by(200) {
+        let mut site = Site::deployed();
+        site.pass(delay_ms);
+        site.stop("v1");
+        site.connect("v2", &version("shop.mail", &[NEW, "shop-yearly"]));
+        site.apply(&version("shop.mail", &[NEW]));
+        site.pass(1_000);
+        site.cron = "@yearly";
+        site.apply(&version("shop.mail", &["shop-yearly"]));
+        site.pass(15_000);
+        assert!(site.view(OLD).paused);
+
+        // The rollback resumes one schedule, and adds another after a tick.
+        site.stop("v2");
+        site.connect("v1", &version(KIND, &[OLD, "shop-annual"]));
+        site.pass(6_000);
+        site.apply(&version(KIND, &["shop-annual"]));
+        site.pass(15_000);
+        assert!(site.view(NEW).paused);
+        site.assert_each_tick_ran_once();
+    }
+}
+
+#[test]
+fn a_new_schedule_waits_only_briefly_for_one_that_is_rejected() {
+    let mut site = Site::at_level(SEVENTH);
+    site.connect("v1", &code(&[NEW, "shop-rejected"]));
+    site.apply(&code(&[NEW]));
+    site.pass(30_000);
+    assert_eq!(site.view(NEW).counts.tasks, 4);
+}
+
+#[test]
 fn a_schedule_with_another_task_or_time_does_not_stand_in_for_a_pending_replacement() {
     for (kind, cron) in [("shop.mail", "*/5 * * * * *"), (KIND, "@yearly")] {
         let mut site = Site::deployed();
@@ -242,6 +288,7 @@ fn a_rollback_to_an_older_sdk_reports_only_the_schedules_that_it_lacks() {
         site.replace("0.6", "v2", &code(&[OLD, NEW]));
         site.start("restarted", &code(&[OLD, NEW]));
         site.stop("restarted");
+        site.pass(SETTLE_MS);
         if is_rolling {
             site.start("0.6", &older);
             site.stop("v2");
@@ -256,6 +303,42 @@ fn a_rollback_to_an_older_sdk_reports_only_the_schedules_that_it_lacks() {
         site.replace("0.6", "with both", &Code { app: None, ..code(&[OLD, NEW]) });
         assert!(site.reports().is_empty());
     }
+}
+
+#[test]
+fn a_rolling_downgrade_of_the_sdk_reports_nothing() {
+    let older = Code { app: None, ..code(&[OLD]) };
+    for applies_first in [false, true] {
+        let mut site = Site::deployed();
+        site.pass(SETTLE_MS);
+        if applies_first {
+            site.apply(&older);
+            site.pass(2_000);
+            site.connect("0.6", &older);
+        } else {
+            site.start("0.6", &older);
+        }
+        site.pass(1_000);
+        site.stop("v1");
+        site.leader.fail_over();
+        site.pass(SETTLE_MS);
+        assert!(site.reports().is_empty() && site.view(OLD).undeclared.is_none());
+    }
+}
+
+#[test]
+fn the_rollback_of_a_rolling_upgrade_of_the_sdk_reports_the_added_schedule() {
+    let mut site = Site::at_level(SEVENTH);
+    site.start("0.6", &Code { app: None, ..code(&[OLD]) });
+    site.pass(SETTLE_MS);
+    for name in ["first", "second"] {
+        site.start(name, &code(&[OLD, NEW]));
+        site.pass(1_000);
+    }
+    site.stop("first");
+    site.stop("second");
+    site.pass(SETTLE_MS);
+    site.assert_only_reported(NEW);
 }
 
 #[test]
@@ -309,6 +392,34 @@ fn a_leader_change_pauses_nothing_and_keeps_the_reason_for_a_pause() {
 }
 
 #[test]
+fn the_remaining_workers_learn_that_a_canary_has_gone() {
+    let canary = code(&[OLD]).with_app(|app| app.schedules_digest = "changed".to_owned());
+    let mut site = Site::deployed();
+    site.connect("other queue", &Code { kind: "shop.mail", ..code(&[OLD]) });
+    site.connect("other module", &canary.clone().with_app(|app| app.entry_point = "mail".to_owned()));
+    site.connect("other caller", &Code { principal: "token:laptop", ..canary.clone() });
+    assert_eq!(site.other_version("v1"), Some(false));
+
+    // The canary leaves before the next request of `v1`.
+    site.start("canary", &canary);
+    site.stop("canary");
+    site.pass(2_000);
+    assert_eq!(site.other_version("v1"), Some(true));
+    site.pass(10_000);
+    assert_eq!(site.other_version("v1"), Some(false));
+
+    // A new leader has to wait for the canary, which then crashes.
+    site.start("canary", &canary);
+    site.leader.fail_over();
+    assert_eq!(site.other_version("v1"), None);
+    site.pass(10_000);
+    assert_eq!([site.other_version("v1"), site.other_version("canary")], [Some(true); 2]);
+    site.workers.remove("canary");
+    site.pass(SETTLE_MS);
+    assert_eq!(site.other_version("v1"), Some(false));
+}
+
+#[test]
 fn scaling_to_zero_pauses_and_reports_nothing() {
     let mut site = Site::deployed();
     site.stop("v1");
@@ -320,8 +431,9 @@ fn scaling_to_zero_pauses_and_reports_nothing() {
 #[test]
 fn a_worker_with_a_part_of_the_app_pauses_nothing() {
     let other_module = code(&[]).with_app(|app| app.entry_point = "mail".to_owned());
+    let other_queue = code(&[OLD]).with_app(|app| app.other_kinds.push(KIND.to_owned()));
     let cases = [
-        (Code { kind: "shop.mail", ..code(&[]) }, true),
+        (Code { kind: "shop.mail", schedules: Vec::new(), ..other_queue }, false),
         (Code { kind: "shop.mail", ..other_module.clone() }, false),
         (other_module, true),
     ];
@@ -346,14 +458,26 @@ fn a_worker_of_another_queue_that_has_loaded_the_task_completes_a_rename() {
 }
 
 #[test]
-fn the_schedule_of_a_deleted_task_is_paused_once_a_run_has_had_no_worker_for_an_hour() {
-    let mut site = Site::deployed();
-    site.replace("v1", "v2", &Code { kind: "shop.mail", ..code(&[]) });
-    site.assert_only_reported(OLD);
-    assert!(site.reports()[0].ends_with("declares it or defines its task"));
-    site.leader.ms += 3_600_000;
-    site.pass(SETTLE_MS);
-    assert!(site.view(OLD).paused);
+fn the_schedule_of_a_deleted_task_is_paused_and_its_runs_need_no_workers() {
+    for (other_kinds, needs_workers) in [(Vec::new(), false), (vec![KIND.to_owned()], true)] {
+        let mut site = Site::deployed();
+        site.stop("v1");
+        let v2 = Code { kind: "shop.mail", ..code(&[]) }.with_app(|app| app.other_kinds = other_kinds);
+        site.start("v2", &v2);
+        site.pass(1_000);
+        assert!(site.view(OLD).paused);
+        let hint = format!("taskd task cancel --schedule {OLD}");
+        assert!(site.view(OLD).undeclared.unwrap().contains(&hint));
+
+        site.stop("v2");
+        site.leader.fail_over();
+        site.pass(1_000);
+        assert_eq!(site.usable_slots() > 0, needs_workers);
+        site.connect("v1", &code(&[OLD]));
+        site.pass(1_000);
+        site.stop("v1");
+        assert!(site.usable_slots() > 0);
+    }
 }
 
 #[test]

@@ -301,6 +301,43 @@ fn an_application_keeps_a_worker_while_another_exhausts_their_shared_key() {
 }
 
 #[test]
+fn an_application_keeps_a_worker_while_commands_compete_for_a_shared_key() {
+    let conditions: [fn(TaskSpec) -> TaskSpec; 2] = [|it| limited(it, "pool", 1), |it| rated(it, "api", 1)];
+    for condition in conditions {
+        let mut leader = leader();
+        let mut holder = worker("holder", 1);
+        holder.request.kinds = vec!["a".to_owned()];
+        leader.submit(condition(of_kind("a")));
+        assert_eq!(leader.starts(&mut holder).len(), 1);
+        leader.submit(condition(of_kind("b")));
+        assert_eq!(usable(&mut leader)["b"], 0);
+
+        let mut command = condition(of_kind("command"));
+        rules(&mut command).worker = false;
+        let command = leader.submit(command);
+        assert_eq!(usable(&mut leader)["b"], 1);
+        let now = leader.now();
+        leader.core.engine.cancel_task(now, command).unwrap();
+        assert_eq!(usable(&mut leader)["b"], 0);
+    }
+}
+
+#[test]
+fn tasks_that_are_larger_than_every_worker_keep_only_one_slot() {
+    let mut leader = leader();
+    for _ in 0..10 {
+        leader.submit(with_slots(of_kind("a"), 8));
+    }
+    assert_eq!(usable(&mut leader)["a"], 80, "the size of the workers is unknown");
+    assert_eq!(leader.starts(&mut worker("small", 4)), []);
+    assert_eq!(usable(&mut leader)["a"], 1);
+    leader.submit(with_slots(of_kind("a"), 3));
+    assert_eq!(usable(&mut leader)["a"], 3);
+    leader.starts(&mut worker("large", 8));
+    assert_eq!(usable(&mut leader)["a"], 83);
+}
+
+#[test]
 fn tasks_that_a_full_log_holds_need_one_slot() {
     let mut leader = leader();
     let mut failing = worker("failing", 20);

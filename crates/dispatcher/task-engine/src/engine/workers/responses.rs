@@ -43,6 +43,7 @@ impl Engine {
             (log != LogState::Stalled).then(|| self.add_cancellations(now, &id, request, &mut response));
         response.worker = name.to_string();
         response.registered = self.workers.responded(name);
+        response.other_version = self.workers.has_other_version(now, name, self.fences.serving_for(now));
         if let Some(relay) = self.workers.get(name).and_then(|worker| worker.relay.as_ref()) {
             let by_kind = |count: &dyn Fn(&str) -> u64| {
                 relay.kinds.iter().map(|it| (it.clone(), count(it))).collect_map()

@@ -39,6 +39,15 @@ pub(super) enum Condition<'a> {
 }
 
 impl Condition<'_> {
+    /// Returns a digest of the key of a rate or a limit, which is the same for all tasks that compete for it.
+    fn key_digest(&self) -> Option<u64> {
+        match self {
+            Self::Rate { key, .. } => Some(digest((0_u8, key))),
+            Self::Limit { key, .. } => Some(digest((1_u8, key))),
+            Self::Overlap { .. } => None,
+        }
+    }
+
     fn digest(&self) -> u64 {
         match self {
             Self::Rate { key, rate } => digest((0_u8, key, rate.count, rate.period_ms)),
@@ -61,6 +70,14 @@ pub(super) fn conditions_of(task: &Task) -> Vec<Condition<'_>> {
     });
     let unique = unique_lock_key(task).map(|key| Condition::Limit { key: key.into(), max: 1 });
     rate.into_iter().chain(limits).chain(overlap).chain(unique).collect()
+}
+
+fn key_digests(task: &Task) -> Vec<u64> {
+    // Most commands have no such key, and must not pay for the lock of their schedule.
+    if task.rate().is_none() && task.spec.rules().limits.is_empty() {
+        return Vec::new();
+    }
+    conditions_of(task).iter().filter_map(Condition::key_digest).collect()
 }
 
 fn digest(value: impl Hash) -> u64 {
@@ -157,19 +174,26 @@ impl KindGroups {
     }
 }
 
-/// The groups of the kinds that have queued worker tasks.
+/// The groups of the kinds that have queued worker tasks, and the keys for which other tasks compete with them.
 #[derive(Debug, Default)]
-pub(crate) struct Groups(BTreeMap<String, KindGroups>);
+pub(crate) struct Groups {
+    kinds: BTreeMap<String, KindGroups>,
+    /// The queued tasks that run on nodes, by their [`key_digests`].
+    commands: Members,
+}
 
 impl Groups {
-    /// Adds a worker task, unless it is present.
+    /// Adds a task, unless it is present.
     pub(crate) fn insert(&mut self, task: &Task) {
         if !task.is_for_worker() {
+            for key in key_digests(task) {
+                self.commands.insert(key, task.order());
+            }
             return;
         }
-        let groups = match self.0.get_mut(&task.spec.kind) {
+        let groups = match self.kinds.get_mut(&task.spec.kind) {
             Some(groups) => groups,
-            None => self.0.entry(task.spec.kind.clone()).or_default(),
+            None => self.kinds.entry(task.spec.kind.clone()).or_default(),
         };
         let key = GroupKey::of(task);
         if groups.members.insert(digest(&key), task.order()) {
@@ -179,7 +203,14 @@ impl Groups {
 
     /// Removes a task. Returns false if it was absent.
     pub(crate) fn remove(&mut self, task: &Task) -> bool {
-        let Some(groups) = self.0.get_mut(&task.spec.kind) else { return false };
+        if !task.is_for_worker() {
+            let mut was_present = false;
+            for key in key_digests(task) {
+                was_present |= self.commands.remove(key, task.order());
+            }
+            return was_present;
+        }
+        let Some(groups) = self.kinds.get_mut(&task.spec.kind) else { return false };
         let key = GroupKey::of(task);
         if !groups.members.remove(digest(&key), task.order()) {
             return false;
@@ -191,13 +222,18 @@ impl Groups {
             }
         }
         if groups.sizes.is_empty() {
-            self.0.remove(&task.spec.kind);
+            self.kinds.remove(&task.spec.kind);
         }
         true
     }
 
     pub(super) fn of_kind(&self, kind: &str) -> Option<&KindGroups> {
-        self.0.get(kind)
+        self.kinds.get(kind)
+    }
+
+    /// Returns true if a queued task that runs on a node needs the key of `condition`.
+    pub(super) fn has_command_for(&self, condition: &Condition<'_>) -> bool {
+        condition.key_digest().and_then(|key| self.commands.first_of(key)).is_some()
     }
 }
 
