@@ -16,7 +16,7 @@ use crate::output;
 const PAUSE: Duration = Duration::from_secs(15);
 
 /// Warns about a retry without options, also if it keeps an old definition or the run has been repaired.
-/// It uses the task's explanation, because only operators can request a plan.
+/// The warning comes from the task's explanation, because only operators can request a plan.
 pub(super) async fn announce_retry(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
     let hint = match client.why(id).await {
         Ok(why) => {

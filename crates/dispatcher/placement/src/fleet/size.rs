@@ -14,7 +14,7 @@ use super::{Fleet, Runner};
 /// unused for at most this time, which covers the start of a process.
 const MISSING_MAX: Duration = Duration::from_secs(30);
 
-/// The most slots that a worker has offered, unless it has lost them for good.
+/// The largest number of slots that a worker has offered. It is lowered after [`MISSING_MAX`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Peak {
     slots: u32,
