@@ -9,6 +9,7 @@ mod membership;
 mod operator;
 mod submitter;
 mod upkeep;
+mod worker_service;
 mod workload;
 
 use std::fs;
@@ -94,7 +95,8 @@ pub(super) struct Options {
 enum Scenario {
     /// Install three machines; monitor, maintain and reboot them; and restore a backup
     Cluster,
-    /// Install three machines and a Python worker on a fourth, count the commands, and cut a node's power
+    /// Install three machines and a Python worker on a fourth, count the commands, and cut a node's power;
+    /// then run the worker under systemd
     Application,
     /// Install three machines by name behind a firewall; update Java, change addresses, and start over
     Upkeep,

@@ -7,11 +7,12 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use super::operator::{Operator, eventually};
-use super::{APPLICATION, INSTALL_THREE, THREE};
+use super::{APPLICATION, INSTALL_THREE, THREE, worker_service};
 use crate::guide::Step;
+use crate::machines::Disk;
 
 /// The application's machine, which has no node.
-const WORKER: u8 = 4;
+pub(super) const WORKER: u8 = 4;
 
 /// The most commands that the reader may have to enter, including the installation of the SDK.
 const COMMANDS_MAX: usize = 15;
@@ -71,6 +72,21 @@ pub(super) fn connect(operator: &mut Operator, wheel: &Path) -> Result<()> {
     finish(operator, "later")?;
     finish(operator, "running")?;
     ensure!(operator.invocations(&[WORKER], "worker")? == worker, "the worker has exited");
+
+    operator.machines.reboot(*leader, Disk::Kept)?;
+    operator.healthy(THREE)?;
+    check_machines(operator)?;
+    operator.run(WORKER, "systemctl stop worker")?;
+    worker_service::check(operator)
+}
+
+/// Runs the checklist's commands that need real machines. `tests/workers/test_recipes.py` runs the others.
+fn check_machines(operator: &Operator) -> Result<()> {
+    let checklist = operator.page("production-checklist.md")?;
+    for command in ["sudo taskd cluster status --redundant", "sudo taskd doctor"] {
+        ensure!(checklist.contains(&format!("`{command}`")), "the checklist lacks `{command}`");
+        THREE.iter().try_for_each(|&number| eventually(|| operator.show(number, command)).map(drop))?;
+    }
     Ok(())
 }
 

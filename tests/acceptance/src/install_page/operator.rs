@@ -62,6 +62,12 @@ impl Operator {
         Ok(())
     }
 
+    /// Reads a page in `docs/guides/`.
+    pub(super) fn page(&self, name: &str) -> Result<String> {
+        let path = self.root.join("docs/guides").join(name);
+        fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
+    }
+
     /// Reads a procedure. "Each machine" refers to `all`.
     pub(super) fn read(&self, procedure: Procedure, all: &[u8]) -> Result<Vec<Step>> {
         procedure.steps(&self.root, all)
@@ -158,7 +164,7 @@ impl Operator {
 
     /// Prints the end of each service's log on a machine.
     pub(super) fn print_log(&self, number: u8) {
-        let units = "taskd-node '*zookeeper*' prometheus 'worker*'";
+        let units = "taskd-node '*zookeeper*' prometheus '*worker*'";
         let log =
             self.run(number, &format!("for unit in {units}; do journalctl -q -n 30 -u \"$unit\"; done; :"));
         eprintln!("log of n{number}:\n{}", log.unwrap_or_else(|error| format!("{error:#}")));
