@@ -1,12 +1,18 @@
 """The checkers of the soak accept a clean history, and detect each kind of violation."""
 
+import contextlib
 import json
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 from harness.marks import Mark
+from harness.output import text_of
+from harness.processes import poll
 from harness.records import Execution
-from soak import canvas, conversations, incidents, outbox, workflows
+from harness.values import digest
+from soak import canvas, conversations, documents, incidents, outbox, parking, streams, workflows
+from soak.crew import Probes
 from soak.incidents import Submitted
 from soak.load import Archive, Report, Task
 
@@ -138,3 +144,103 @@ def test_archive_returns_the_newest_complete_record(tmp_path: Path) -> None:
     assert archive.tasks() == {}
     path.write_text(f"{newer}\n{json.dumps(row | {'state': 'dead', 'revision': 3})}\n")
     assert archive.tasks() == {"a": Task("k", "succeeded", [1], 5)}
+
+
+def test_large_values_must_arrive_unchanged() -> None:
+    def check(seen: list[str], result: str) -> set[str]:
+        marks = [Mark("convert", "a.1", digest(text)) for text in seen]
+        found = documents.check_content("a", {"convert": digest("page")}, digest("image"), marks, result)
+        return rules(Report(violations=found))
+
+    assert not check(["page", "page"], "image")
+    assert check(["pag", "page"], "image") == check([], "image") == {"WrongArgument"}
+    assert check(["page"], "imag") == {"WrongValue"}
+
+
+def test_released_workers_must_receive_only_small_values() -> None:
+    marks = {"small-0": [Mark("convert", "a.1", "")], "large-0": [Mark("convert", "b.2", "")]}
+
+    def check(*workers: str) -> Report:
+        small = Task("values.python.convert", "succeeded", workers=["released-1"])
+        return documents.check_workers({"a": small, "b": small._replace(workers=workers)}, marks)
+
+    assert check("mortal-1", "steady-1") == Report({"small values on the released Python worker": 1})
+    assert rules(check("released-1", "steady-1")) == {"OldWorker"}
+
+
+def test_a_stream_must_deliver_or_announce_every_byte() -> None:
+    def event(type: str, attempt: int, **fields: object) -> dict[str, Any]:
+        return {"type": type, "task": "a", "attempt": attempt, **fields}
+
+    def check(*events: dict[str, Any]) -> Report:
+        lost = [event("attempt", 1), event("gap", 1, missing_bytes=None)]
+        return streams.check_stream(
+            "a", [*lost, event("attempt", 2), *events, event("end", 0)], [["a", 2, 2]]
+        )
+
+    first, second = (event("text", 2, text=line) for line in text_of("a", 2, 2).splitlines(keepends=True))
+    gap, purge = event("gap", 2, missing_bytes=len(first["text"].encode())), event("gap", 0)
+    assert check(first, second) == Report({"stream readers": 1, "incomplete streams": 0})
+    for announced in (check(gap, second), check(first, purge)):
+        assert announced == Report({"stream readers": 1, "incomplete streams": 1})
+    assert rules(check(first)) == rules(check(first, second, gap)) == {"SilentGap"}
+    assert rules(check(second)) == rules(check(first, first, second)) == {"WrongStream"}
+
+
+def test_a_log_must_have_its_lines_in_order() -> None:
+    task = "a" * 32
+    lines = text_of(task, 1, 3).splitlines(keepends=True)
+
+    def check(*numbers: int) -> Report:
+        return streams.check_log(task, "".join(f"INFO log {lines[n]}" for n in numbers), [[task, 1, 3]])
+
+    assert check(0, 1, 2) == Report({"log readers": 1, "incomplete logs": 0})
+    assert check(0, 1) == Report({"log readers": 1, "incomplete logs": 1})
+    assert rules(check(0, 2)) == rules(check(0, 1, 1, 2)) == {"WrongLog"}
+
+
+def test_gaps_must_be_rare() -> None:
+    for name in ("stream", "log"):
+        readers = {f"{name} readers": 200}
+        assert not rules(streams.check_shares(readers | {f"incomplete {name}s": 10}))
+        assert rules(streams.check_shares(readers | {f"incomplete {name}s": 11})) == {"Incomplete"}
+
+
+def test_parked_workflows_must_pass_on_each_result_once() -> None:
+    marks = []
+    for side in parking.SIDES:
+        for leg in range(parking.LEGS):
+            baton = f"{side}{leg - 1}.1" if leg else None
+            seen = [baton, 0] if leg == parking.LEGS // 2 else baton
+            marks.append(Mark(f"{side}-{leg}", f"{side}{leg}.1", seen))
+    result = {"left": "left11.1", "right": "right11.1", "calls": [*"abbccccccccc"]}
+
+    def check(marks: list[Mark], task: Task) -> Report:
+        return parking.check({0: "a"}, {"a": task}, {"0": marks})
+
+    task = Task("", "succeeded", result)
+    repeated = [*marks, marks[1]._replace(call="left1.2")]
+    assert check(repeated, task) == Report(
+        {"resumed functions in Python": 9, "replayed functions in Python": 2}
+    )
+    for history, changed in [
+        (marks[1:], task),
+        ([*marks, marks[1]._replace(call="other.1")], task),
+        ([*marks[:-1], marks[-1]._replace(seen="left10.1")], task),
+        ([*marks[:6], marks[6]._replace(seen=["left5.1", 1]), *marks[7:]], task),
+        (marks, task._replace(result=result | {"left": "left10.1"})),
+        (marks, Task("", "failed")),
+    ]:
+        assert rules(check(history, changed)) == {"Parked"}
+    assert rules(parking.check({0: "a"}, {}, {})) == {"pending"}
+
+
+def test_an_error_of_a_probe_is_a_violation(stack: contextlib.ExitStack) -> None:
+    def fail() -> Report:
+        raise TimeoutError
+
+    probes = Probes(stack)
+    probes.start("first", lambda: Report({"calls": 1}))
+    probes.start("second", fail)
+    poll("the probes", lambda: not probes.report().pending)
+    assert probes.report() == Report({"calls": 1}, ["Error: second: TimeoutError()"])

@@ -115,7 +115,7 @@ pub(crate) struct Options {
     /// Duration of the outage of the store with `--parts history` [default: 120], or of ZooKeeper with `--parts outage` [default: 300]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=3600))]
     pub(crate) outage: Option<u64>,
-    /// With `--parts soak`: the duration. Five minutes cover all workloads; resource usage is checked from 30 minutes
+    /// With `--parts soak`: the duration. Five minutes cover all workloads; resource usage is checked from 45 minutes
     #[arg(long, default_value_t = 45, value_parser = clap::value_parser!(u32).range(3..=600))]
     pub(crate) minutes: u32,
     /// With `--parts progress,history`: use the keeper instead of ZooKeeper

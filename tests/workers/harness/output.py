@@ -66,10 +66,10 @@ class _Position:
     is_lost: bool = False
 
 
-def check_stream(events: Sequence[Any], sizes: Mapping[Attempt, int | None]) -> Counter[str]:
-    """Compares all events of one reader with the written bytes, and returns the reader's totals.
+def follow_stream(events: Sequence[Any]) -> tuple[dict[Attempt, int | None], Counter[str]]:
+    """Compares all events of one reader with the written bytes.
 
-    `sizes` has each attempt that may have written, with None if it was lost.
+    Returns the size of each attempt's text and gaps, with None if it is unknown, and the reader's totals.
     """
     _require(events[-1]["type"] == "end", f"the last event is {events[-1]}")
     totals: Counter[str] = Counter(readers=1)
@@ -99,10 +99,18 @@ def check_stream(events: Sequence[Any], sizes: Mapping[Attempt, int | None]) -> 
         else:
             position.offset += event["missing_bytes"]
             totals.update({"gaps of known size": 1, "missing bytes": event["missing_bytes"]})
-    _require(positions.keys() <= sizes.keys(), f"unknown attempts: {positions.keys() - sizes.keys()}")
+    return {attempt: None if at.is_lost else at.offset for attempt, at in positions.items()}, totals
+
+
+def check_stream(events: Sequence[Any], sizes: Mapping[Attempt, int | None]) -> Counter[str]:
+    """Checks the text of one reader and its size, and returns the reader's totals.
+
+    `sizes` has each attempt that may have written, with None if it was lost.
+    """
+    received, totals = follow_stream(events)
+    _require(received.keys() <= sizes.keys(), f"unknown attempts: {received.keys() - sizes.keys()}")
     for attempt, size in sizes.items():
-        position = positions.get(attempt, _Position())
-        found = None if position.is_lost else position.offset
+        found = received.get(attempt, 0)
         _require(found == size, f"the text and the gaps of {attempt} have the size {found} instead of {size}")
     return totals
 

@@ -21,9 +21,12 @@ from pathlib import Path
 
 from .canvas import Canvas
 from .conversations import Conversations
+from .documents import Documents
 from .incidents import Incidents
 from .load import Archive, Load
 from .outbox import Outbox
+from .parking import Parking
+from .streams import Streams
 from .workflows import Workflows
 
 # The time between two faults, each of which follows a check.
@@ -119,6 +122,9 @@ def main() -> None:
                 Workflows(stack, directory / "workflows", url, token),
                 Conversations(stack, directory / "conversations", url, token),
                 Canvas(stack, directory / "canvas", url, token),
+                Documents(stack, directory / "documents", url, token),
+                Streams(stack, directory / "streams", url, token, options.seed),
+                Parking(stack, directory / "parking", url, token),
             ]
             loads.extend(later)
             with acting(later, stop):

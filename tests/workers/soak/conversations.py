@@ -124,8 +124,4 @@ class Conversations:
     def check(self, tasks: Mapping[str, Task]) -> Report:
         messages = check_messages(dict(self._sent), tasks)
         children = check_children(dict(self._parents), tasks, read_marks(self._project.directory))
-        return Report(
-            messages.counts | children.counts,
-            messages.violations + children.violations,
-            messages.pending + children.pending,
-        )
+        return messages + children

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from harness.processes import Process
+from harness.values import REFERENCE_MARKER
 
 
 class Task(NamedTuple):
@@ -16,6 +17,8 @@ class Task(NamedTuple):
     state: str
     result: Any = None
     revision: int = 0
+    # The worker of each attempt.
+    workers: Sequence[str] = ()
 
 
 @dataclass
@@ -26,6 +29,11 @@ class Report:
     violations: list[str] = field(default_factory=list)
     # The work that has not finished, which is a violation only at the end.
     pending: list[str] = field(default_factory=list)
+
+    def __add__(self, other: "Report") -> "Report":
+        names = self.counts | other.counts
+        counts = {name: self.counts.get(name, 0) + other.counts.get(name, 0) for name in names}
+        return Report(counts, self.violations + other.violations, self.pending + other.pending)
 
 
 class Service:
@@ -81,6 +89,9 @@ class Archive:
         return self._tasks
 
     def _add(self, row: Mapping[str, Any]) -> None:
-        task = Task(row["kind"], row["state"], json.loads(row.get("result", "null")), row.get("revision", 0))
+        text = row.get("result", "null")
+        result = text if text.startswith(REFERENCE_MARKER) else json.loads(text)
+        workers = tuple(attempt["node"] for attempt in row.get("attempts", ()))
+        task = Task(row["kind"], row["state"], result, row.get("revision", 0), workers)
         if task.revision >= self._tasks.get(row["id"], task).revision:
             self._tasks[row["id"]] = task

@@ -1,4 +1,5 @@
-//! Runs `tests/workers/soak`, which produces and checks failing backlogs, crashing handlers, the outbox, workflows and Celery calls.
+//! Runs `tests/workers/soak`, which produces and checks failing backlogs, crashing handlers, the outbox,
+//! workflows, Celery calls, large values and live output.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,7 +23,7 @@ const NAME: &str = "applications";
 const OLD_PYTHON_RELAY: &str = "rows of the released Python relay";
 const OLD_TYPESCRIPT_RELAY: &str = "rows of the released TypeScript relay";
 /// The counts that the program must report.
-const COUNTS: [&str; 19] = [
+const COUNTS: [&str; 35] = [
     "recoveries from a backlog",
     "successes during a backlog",
     "crashing handlers",
@@ -42,6 +43,31 @@ const COUNTS: [&str; 19] = [
     "Celery retries",
     "Celery chains",
     "Celery chords",
+    "large values in Python",
+    "large values in TypeScript",
+    "pipelines of large values in Python",
+    "pipelines of large values in TypeScript",
+    "small values on the released Python worker",
+    "small values on the released TypeScript worker",
+    "complete streams in Python",
+    "complete streams in TypeScript",
+    "complete streams of steps in Python",
+    "complete streams of steps in TypeScript",
+    "live logs in Python",
+    "live logs in TypeScript",
+    "resumed functions in Python",
+    "resumed functions in TypeScript",
+    "replayed functions in Python",
+    "replayed functions in TypeScript",
+];
+/// The workers that the program never restarts, so that their leaks accumulate.
+pub(super) const STEADY_WORKERS: [&str; 6] = [
+    "values-python",
+    "values-typescript",
+    "output-python",
+    "output-typescript",
+    "parking-python",
+    "parking-typescript",
 ];
 const START_WITHIN: Duration = Duration::from_secs(120);
 /// The deadline of the program's exit. The program waits up to three minutes for pending work.
@@ -112,6 +138,11 @@ impl Applications {
         ensure!(status.success(), "{NAME} exited ({status}): {}", self.daemon.last_words());
         saved.map(drop)
     }
+}
+
+/// Returns the process ID of one of the [`STEADY_WORKERS`] of the run in `dir`, once it has started.
+pub(super) fn steady_pid(dir: &Path, worker: &str) -> Option<i32> {
+    fs::read_to_string(dir.join(NAME).join("steady").join(worker)).ok()?.parse().ok()
 }
 
 /// A line of the program's log.

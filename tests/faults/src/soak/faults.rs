@@ -1,6 +1,7 @@
 //! Selects and injects faults, one at a time.
 //!
 //! Each third of the run begins with a long term of the steady node, in which the faults leave the leader alone. All faults follow.
+//! A leader change within the long term of the second or last third postpones the deletion of large values.
 
 use std::time::Duration;
 
@@ -19,6 +20,12 @@ use crate::vips::ground::CLIENT;
 
 /// The share of each third for which the steady node leads without interruption.
 const LONG_TERM_SHARE: f64 = 0.35;
+/// The length from which resource usage is checked. A shorter run has no room for two terms of
+/// [`DELETING_TERM`] and the other faults.
+pub(super) const JUDGED_FROM: Duration = Duration::from_secs(45 * 60);
+/// The shortest long term in the thirds whose resource usage is compared. A leader deletes no large value in
+/// its first ten minutes, and the previous fault can delay the start of its term.
+const DELETING_TERM: Duration = Duration::from_secs(12 * 60);
 /// The duration of the long faults. It exceeds the fence of 10 s and the time of a failover.
 const LONG: Duration = Duration::from_secs(18);
 const DROP_ALL: [(&str, &str); 2] = [("in", "iifname eth0 drop"), ("out", "oifname eth0 drop")];
@@ -72,20 +79,20 @@ const SEVERE: [Fault; 13] = [
 #[derive(Debug)]
 pub(super) struct Faults {
     random: StdRng,
-    third: Duration,
+    length: Duration,
     mild: Vec<Fault>,
     severe: Vec<Fault>,
 }
 
 impl Faults {
     pub(super) fn new(random: StdRng, length: Duration) -> Self {
-        Self { random, third: length / 3, mild: Vec::new(), severe: Vec::new() }
+        Self { random, length, mild: Vec::new(), severe: Vec::new() }
     }
 
     /// Waits for the cluster to recover, lets it run for a few seconds, and injects the next fault. The cluster is repaired even if
     /// that fails.
     pub(super) fn inject(&mut self, site: &mut Site, workers: &mut Workers, journal: &Journal) -> Result<()> {
-        let is_long_term = journal.elapsed().div_duration_f64(self.third).fract() < LONG_TERM_SHARE;
+        let is_long_term = is_long_term(journal.elapsed(), self.length);
         let fault = self.next(is_long_term);
         let injected = self.prepare(fault, is_long_term, site, journal).and_then(|leader| {
             journal.note(&format!("{fault:?} begins while {} leads", site.lab.nodes[leader].name));
@@ -185,6 +192,16 @@ impl Faults {
     }
 }
 
+/// Returns true if the steady node must lead at this time of a run.
+fn is_long_term(at: Duration, length: Duration) -> bool {
+    let third = length / 3;
+    let mut term = third.mul_f64(LONG_TERM_SHARE);
+    if length >= JUDGED_FROM && at >= third {
+        term = term.max(DELETING_TERM);
+    }
+    third.mul_f64(at.div_duration_f64(third).fract()) < term
+}
+
 /// Removes all packet filters, and starts every process that is not running, as a service manager would.
 fn repair(site: &mut Site, workers: &mut Workers, journal: &Journal) -> Result<()> {
     site.ground.restore_servers()?;
@@ -193,4 +210,22 @@ fn repair(site: &mut Site, workers: &mut Workers, journal: &Journal) -> Result<(
     site.ground.nodes.iter().try_for_each(|(name, _)| site.ground.net.pass(name))?;
     site.supervise(journal)?;
     workers.supervise(journal)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_compared_thirds_have_a_term_that_deletes_values() {
+        for (minutes, expected) in [(9, [2, 2, 2]), (45, [6, 12, 12]), (150, [18, 18, 18])] {
+            let length = Duration::from_secs(60 * minutes);
+            let mut terms = [0; 3];
+            for minute in 0..minutes {
+                let at = Duration::from_secs(60 * minute + 1);
+                terms[(3 * minute / minutes) as usize] += u32::from(is_long_term(at, length));
+            }
+            assert_eq!(terms, expected);
+        }
+    }
 }

@@ -34,12 +34,9 @@ struct Terms {
 impl Leaders {
     /// Polls one node until `stop` is set. The calling thread must be in the node's network namespace.
     pub(super) fn watch(&self, node: usize, journal: &Journal, stop: &Interrupt) {
-        let request =
-            format!("GET /metrics HTTP/1.1\r\nHost: localhost:{HTTP_PORT}\r\nConnection: close\r\n\r\n");
         while stop.sleep(INTERVAL).is_ok() {
             let known = self.newest();
-            let metrics =
-                exchange((Ipv4Addr::LOCALHOST, HTTP_PORT).into(), &request, WITHIN).unwrap_or_default();
+            let metrics = metrics(WITHIN);
             let epoch =
                 figure(&metrics, "taskd_epoch").filter(|_| figure(&metrics, "taskd_leader") == Some(1.0));
             if let Some(violation) = self.record(node, epoch.map(|epoch| epoch as u64), known) {
@@ -81,6 +78,13 @@ impl Leaders {
     pub(super) fn claims(&self) -> usize {
         lock(&self.0).claims
     }
+}
+
+/// Returns the metrics of the node in the calling thread's network namespace, or nothing if it does not respond.
+pub(super) fn metrics(within: Duration) -> String {
+    let request =
+        format!("GET /metrics HTTP/1.1\r\nHost: localhost:{HTTP_PORT}\r\nConnection: close\r\n\r\n");
+    exchange((Ipv4Addr::LOCALHOST, HTTP_PORT).into(), &request, within).unwrap_or_default()
 }
 
 /// Sends a request, and reads until the server closes the connection.

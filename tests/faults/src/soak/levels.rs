@@ -77,11 +77,11 @@ impl Levels {
     /// Formats the median of each third, and the limit for the last one.
     pub(super) fn table(&self) -> String {
         let mut table =
-            format!("{:<30}{:>9}{:>9}{:>9}{:>9}\n", "median per third", "first", "middle", "last", "limit");
+            format!("{:<36}{:>9}{:>9}{:>9}{:>9}\n", "median per third", "first", "middle", "last", "limit");
         for (name, series) in &self.series {
             let [first, middle, last] = series.medians();
             let limit = series.limit().map_or_else(|| "-".to_owned(), |limit| format!("{limit:.1}"));
-            let _ = writeln!(table, "{name:<30}{first:>9.1}{middle:>9.1}{last:>9.1}{limit:>9}");
+            let _ = writeln!(table, "{name:<36}{first:>9.1}{middle:>9.1}{last:>9.1}{limit:>9}");
         }
         table
     }

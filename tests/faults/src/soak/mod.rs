@@ -11,7 +11,7 @@
 //! |---|---|
 //! | [`site`], [`faults`] | The cluster's settings, its upgrade and its faults |
 //! | [`loads`], [`workers`], [`sdks`] | The workloads that both releases support, most of which come from the other suites |
-//! | [`cancellations`], [`applications`] | Cancelled pipelines, failing backlogs, crashing handlers, the outbox, workflows and Celery |
+//! | [`cancellations`], [`applications`] | Cancelled pipelines, failing backlogs, crashing handlers, the outbox, workflows, Celery, large values and live output |
 //! | [`leaders`], [`history`], [`resources`] | Observations of the leaders, the archive and the resource usage |
 //! | [`checks`], [`levels`], [`monitor`] | The verdicts |
 //!
@@ -47,7 +47,7 @@ use tooling::workspace::Workspace;
 
 use self::applications::{Applications, Tools};
 use self::checks::Schedules;
-use self::faults::Faults;
+use self::faults::{Faults, JUDGED_FROM};
 use self::loads::Loads;
 use self::monitor::Monitor;
 use self::sdks::Sdks;
@@ -58,8 +58,6 @@ use crate::node::Program;
 use crate::tasks::pipelines::{self, StopOnDrop};
 use crate::tasks::{self, TaskResults};
 
-/// The length from which resource usage is checked. In a shorter run, caches and logs are still filling up in the middle third.
-const JUDGED_FROM: Duration = Duration::from_secs(30 * 60);
 /// The shortest age limit of the archive. The suite must be able to read a file that an outage has delayed.
 const ARCHIVE_AGE_MIN: Duration = Duration::from_secs(90);
 /// The shortest pause before the upgrade of a node, in which the load runs on the mixed cluster.
@@ -152,9 +150,7 @@ fn play(
             })
         }));
         is_complete.set();
-        journal.say(
-            "cancelled pipelines, failing backlogs, crashing handlers, workflows and Celery have joined",
-        );
+        journal.say("the remaining workloads have joined");
 
         inject(&mut site, &mut workers, monitor, options, journal)?;
         stop_loads.set();
@@ -277,9 +273,9 @@ fn conclude(
         }
     }
     journal.tolerate("repeat the inconclusive stops", site.repeat_stops(journal));
-    let levels = &lock(&monitor.resources).levels;
-    let required = ["n1 memory (MiB)", "steady-rust memory (MiB)", "ZooKeeper znodes"];
-    for name in required.into_iter().filter(|name| levels.latest(name).is_nan()) {
+    let resources = lock(&monitor.resources);
+    let levels = &resources.levels;
+    for name in resources.missing() {
         journal.violation(format!("Growth: {name} was never sampled"));
     }
     let (growing, deleted) = (levels.violations(), lock(&loads.history).deleted_files());

@@ -103,10 +103,12 @@ impl<'a> Monitor<'a> {
         let sum = |suffix: &str| {
             counts.iter().filter(|(name, _)| name.ends_with(suffix)).map(|(_, count)| count).sum::<usize>()
         };
+        let sum_of_sdks = |what| sum(&format!("{what} in Python")) + sum(&format!("{what} in TypeScript"));
         format!(
             "{} faults, {} terms, {} commands, {} ticks, {} worker tasks, {} runs, {} notifications, \
              {} cancelled runs, {} recoveries from a backlog, {} crashing handlers, {} outbox rows, {} workflows, \
-             {} messages, {} children, {} Celery calls, {} archived",
+             {} messages, {} children, {} Celery calls, {} large values, {} streams, {} live logs, \
+             {} resumed functions, {} archived",
             self.faults.load(Ordering::Relaxed),
             self.leaders.terms(),
             sum("commands") + sum("outputs"),
@@ -122,6 +124,10 @@ impl<'a> Monitor<'a> {
             sum("messages"),
             sum("children"),
             sum(" acks") + sum("Celery retries") + sum("Celery chains") + sum("Celery chords"),
+            sum_of_sdks("large values"),
+            sum_of_sdks("complete streams") + sum_of_sdks("complete streams of steps"),
+            sum_of_sdks("live logs"),
+            sum_of_sdks("resumed functions"),
             sum("archived"),
         )
     }

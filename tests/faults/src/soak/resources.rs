@@ -1,4 +1,4 @@
-//! Samples the resource usage of the nodes, the Rust workers, ZooKeeper and the archive, and appends it to
+//! Samples the resource usage of the nodes, the workers, ZooKeeper and the archive, and appends it to
 //! `samples.csv`.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,8 @@ use std::time::Duration;
 use anyhow::Result;
 use harness::usage::{self, Stat};
 
-use super::leaders::{exchange, figure};
+use super::applications::{STEADY_WORKERS, steady_pid};
+use super::leaders::{exchange, figure, metrics};
 use super::levels::{Levels, Tolerance};
 use super::site::STEADY;
 use super::workers::STEADY_WORKER;
@@ -18,11 +19,13 @@ use crate::files::{MIB, children, size_mib};
 use crate::lab::{PEOPLE, ZOOKEEPER_PORT};
 use crate::vips::ground::Ground;
 
-const ZOOKEEPER_WITHIN: Duration = Duration::from_secs(1);
+const QUERY_WITHIN: Duration = Duration::from_secs(1);
 
 const MEMORY: Tolerance = Tolerance { share: 0.1, amount: 4.0 };
 /// A worker is much smaller than a node.
 const WORKER_MEMORY: Tolerance = Tolerance { share: 0.1, amount: 1.0 };
+/// The heap of an interpreter grows in steps, and shrinks only when its garbage is collected.
+const INTERPRETER_MEMORY: Tolerance = Tolerance { share: 0.1, amount: 8.0 };
 const DESCRIPTORS: Tolerance = Tolerance { share: 0.0, amount: 10.0 };
 const THREADS: Tolerance = Tolerance { share: 0.0, amount: 5.0 };
 /// The helpers include the running commands, whose number varies.
@@ -30,6 +33,15 @@ const HELPERS: Tolerance = Tolerance { share: 0.25, amount: 8.0 };
 const DISK: Tolerance = Tolerance { share: 0.1, amount: 2.0 };
 const ZNODES: Tolerance = Tolerance { share: 0.1, amount: 50.0 };
 const STORAGE: Tolerance = Tolerance { share: 0.15, amount: 0.25 };
+/// The values accumulate until a leader has led for ten minutes, so their median depends on when its term
+/// began. Without deletions, it would grow by two thirds.
+const VALUES: Tolerance = Tolerance { share: 0.35, amount: 2.0 };
+/// The buffers fill throughout a term.
+const LIVE_OUTPUT: Tolerance = Tolerance { share: 0.25, amount: 1.0 };
+
+/// The resources that are sampled only while their source is available.
+const REQUIRED: [&str; 4] =
+    ["n1 memory (MiB)", "n1 live output (MiB)", "steady-rust memory (MiB)", "ZooKeeper znodes"];
 
 /// The samples so far.
 #[derive(Debug)]
@@ -91,6 +103,12 @@ impl Resources {
             add("threads", count(daemon, "task"), judged(THREADS));
             add("child processes", helpers.count() as f64, judged(HELPERS));
             add("memory of children (MiB)", helper_memory.sum(), judged(HELPERS));
+            if index == STEADY {
+                let text = self.ground.net.on(name, || metrics(QUERY_WITHIN))?;
+                if let Some(bytes) = figure(&text, "taskd_live_output_bytes") {
+                    add("live output (MiB)", bytes / MIB, Some(LIVE_OUTPUT));
+                }
+            }
         }
         for (&name, &pid) in &self.workers {
             let Ok(memory) = usage::memory_mib(pid, "RssAnon") else { continue };
@@ -102,11 +120,20 @@ impl Resources {
                 found.push((format!("{name} {what}"), value, (name == STEADY_WORKER).then_some(tolerance)));
             }
         }
+        for name in STEADY_WORKERS {
+            let Some(supervisor) = steady_pid(&self.dir, name) else { continue };
+            let Ok(own) = usage::memory_mib(supervisor, "RssAnon") else { continue };
+            let handlers = parents.iter().filter(|(_, parent)| *parent == supervisor).map(|(pid, _)| *pid);
+            let memory: f64 = handlers.clone().filter_map(|pid| usage::memory_mib(pid, "RssAnon").ok()).sum();
+            let descriptors = handlers.chain([supervisor]).map(|pid| count(pid, "fd")).sum();
+            found.push((format!("{name} memory (MiB)"), own + memory, Some(INTERPRETER_MEMORY)));
+            found.push((format!("{name} descriptors"), descriptors, Some(DESCRIPTORS)));
+        }
         if let Some((bytes, znodes)) = self.zookeeper()? {
             found.push(("ZooKeeper data (MiB)".to_owned(), bytes / MIB, Some(STORAGE)));
             found.push(("ZooKeeper znodes".to_owned(), znodes, Some(ZNODES)));
         }
-        found.push(("archive (MiB)".to_owned(), size_mib(&self.dir.join("archive")), Some(STORAGE)));
+        found.extend(archive_sizes(&self.dir.join("archive")));
         let mut lines = String::new();
         for (name, value, tolerance) in found {
             lines += &format!("{},{name},{value:.3}\n", at.as_secs());
@@ -115,18 +142,68 @@ impl Resources {
         Ok(self.file.write_all(lines.as_bytes())?)
     }
 
+    /// Returns the resources that a complete run samples, but this one has not.
+    pub(super) fn missing(&self) -> Vec<String> {
+        let workers = STEADY_WORKERS.map(|name| format!("{name} memory (MiB)"));
+        let required = REQUIRED.map(str::to_owned).into_iter().chain(workers);
+        required.filter(|name| self.levels.latest(name).is_nan()).collect()
+    }
+
     /// Returns the size of the data and the number of znodes, if a server responds.
     fn zookeeper(&self) -> Result<Option<(f64, f64)>> {
         self.ground.net.on(PEOPLE, || {
             self.ground.servers.iter().find_map(|(_, ip)| {
-                let text = exchange((*ip, ZOOKEEPER_PORT).into(), "mntr", ZOOKEEPER_WITHIN).ok()?;
+                let text = exchange((*ip, ZOOKEEPER_PORT).into(), "mntr", QUERY_WITHIN).ok()?;
                 figure(&text, "zk_approximate_data_size").zip(figure(&text, "zk_znode_count"))
             })
         })
     }
 }
 
+/// Returns the size of the large values, and that of everything else in the archive, which has another limit.
+fn archive_sizes(archive: &Path) -> [(String, f64, Option<Tolerance>); 3] {
+    let (mut values, mut output, mut history) = (0.0, 0.0, 0.0);
+    for path in children(archive).iter().flat_map(|cluster| children(cluster)) {
+        let size = size_mib(&path);
+        *if path.ends_with("values") { &mut values } else { &mut history } += size;
+        if path.ends_with("output") {
+            output += size;
+        }
+    }
+    [
+        ("stored values (MiB)".to_owned(), values, Some(VALUES)),
+        ("archive (MiB)".to_owned(), history, Some(STORAGE)),
+        ("archived output (MiB)".to_owned(), output, Some(STORAGE)),
+    ]
+}
+
 /// Returns the number of entries in `/proc/PID/DIRECTORY`.
 fn count(pid: i32, directory: &str) -> f64 {
     children(Path::new(&format!("/proc/{pid}/{directory}"))).len() as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn values_or_output_that_are_never_deleted_are_detected() {
+        for (stream, expected) in [("values", "stored values"), ("output", "archived output")] {
+            let archive = tempfile::tempdir().unwrap();
+            let dir = archive.path().join("cluster").join(stream);
+            fs::create_dir_all(&dir).unwrap();
+            let mut levels = Levels::new(Duration::from_secs(45 * 60));
+            for minute in 0..45 {
+                File::create(dir.join(minute.to_string())).unwrap().set_len(1 << 20).unwrap();
+                for (name, size, tolerance) in archive_sizes(archive.path()) {
+                    levels.add(name, tolerance, Duration::from_secs(60 * minute), size);
+                }
+            }
+            let violations = levels.violations().join("\n");
+            assert!(violations.contains(expected), "{violations}");
+            assert_eq!(violations.contains("archive (MiB)"), stream == "output", "{violations}");
+        }
+    }
 }

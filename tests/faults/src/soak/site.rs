@@ -33,6 +33,9 @@ const KINDS: &[&str] = &[
     "conversations.*",
     "canvas.*",
     "ledger*",
+    "values.*",
+    "output.*",
+    "parking.*",
 ];
 
 /// Starts ZooKeeper and three nodes of the binary `old_release`, and applies the virtual IPs. The archive
