@@ -122,7 +122,7 @@ class Submission:
         while True:
             body = yield from self.prepare()
             try:
-                response = yield Request("PUT", f"/v1/tasks/{self.id}", body)
+                response = yield Request("PUT", f"/v1/tasks/{self.id}", body, task_id=self.id)
                 return str(response["id"])
             except RequestError as error:
                 if not transfers.is_stale(error) or rounds == transfers.ROUNDS_MAX:

@@ -8,18 +8,23 @@ import os
 import ssl
 import threading
 import time
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Any
+from functools import partial
+from typing import Any, Generic, TypeVar
 
 from .._endpoints import Endpoint, Settings
 from .._errors import RequestError
+from . import coalescing
 from .backoff import Backoff
-from .connections import Connections
+from .connections import Connections, Try
 from .http import Connection, Response
 from .polls import Polls
 from .reader import PATH, Event, Reader
 from .transfers import Transfers
 from .transport import Abandoned, Request, Transfer, Transport, Upload
+
+T = TypeVar("T")
 
 # A node that has not responded in this time is skipped. The time doubles whenever all nodes have exceeded it,
 # because a timeout closes the connection, and makes a slow node repeat its work.
@@ -61,8 +66,9 @@ class Client(Transport):
         self._connections = Connections(_CONNECTIONS_MAX)
         # A node counts a connection against the limit for its latest kind of request.
         self._stream_connections = Connections(_CONNECTIONS_MAX)
-        self._limits = _Limits(_CONNECTIONS_MAX)
-        self._transfer_limits = _Limits(_TRANSFERS_MAX)
+        self._limits = _PerLoop(partial(asyncio.Semaphore, _CONNECTIONS_MAX))
+        self._transfer_limits = _PerLoop(partial(asyncio.Semaphore, _TRANSFERS_MAX))
+        self._coalescers = _PerLoop(coalescing.Coalescer)
         self._polls: dict[int, Polls] = {}
 
     @property
@@ -111,43 +117,79 @@ class Client(Transport):
 
     def _request(self, request: Request) -> dict[str, Any]:
         tries = _Tries(self, request)
-        while True:
-            endpoint = self._endpoint()
-            connection = self._pool_for(request).take(endpoint)
-            deadline = tries.deadline(is_pooled=connection is not None)
-            outcome: Response | OSError
-            try:
-                connection = connection or _connect(endpoint, deadline)
-                outcome = self._exchange(connection, request, deadline)
-            except OSError as error:
-                outcome = error
-            result = tries.evaluate(endpoint, connection, outcome)
-            if isinstance(result, dict):
-                return result
+        shared = self._share_try(request, tries) if coalescing.is_eligible(request) else None
+        if isinstance(shared, dict):
+            return shared
+        attempt = shared or self._try(request, tries)
+        while not isinstance(result := tries.evaluate(*attempt), dict):
             if request.on_retry:
-                request.on_retry(_describe(endpoint, outcome))
+                request.on_retry(_describe(attempt.endpoint, attempt.outcome))
             time.sleep(result)
             if request.is_abandoned and request.is_abandoned():
                 raise Abandoned
+            attempt = self._try(request, tries)
+        return result
 
     async def _arequest(self, request: Request) -> dict[str, Any]:
-        # The timeout includes the time in this queue, so that an outage fails all requests together.
+        # The timeout includes the time in the queue, so that an outage fails all requests together.
         tries = _Tries(self, request)
-        async with self._limit(request):
-            while True:
-                endpoint = self._endpoint()
-                connection = self._connections.take(endpoint)
-                deadline = tries.deadline(is_pooled=connection is not None)
-                outcome: Response | OSError
-                try:
-                    connection = connection or await asyncio.to_thread(_connect, endpoint, deadline)
-                    outcome = await self._aexchange(connection, request, deadline)
-                except OSError as error:
-                    outcome = error
-                result = tries.evaluate(endpoint, connection, outcome)
-                if isinstance(result, dict):
-                    return result
-                await asyncio.sleep(result)
+        shared = await self._ashare_try(request, tries) if coalescing.is_eligible(request) else None
+        if isinstance(shared, dict):
+            return shared
+        # A try that has already ended the request must not queue for another connection.
+        result = tries.evaluate(*shared) if shared else 0
+        if not isinstance(result, dict):
+            async with self._limit(request):
+                while not isinstance(result, dict):
+                    if result:
+                        await asyncio.sleep(result)
+                    result = tries.evaluate(*await self._atry(request, tries))
+        return result
+
+    def _share_try(self, request: Request, tries: _Tries) -> coalescing.Outcome:
+        coalescer, member = self._coalescers.of(None), coalescing.ThreadMember(request)
+        batch, seconds = coalescer.join(member, tries.deadline(is_pooled=False))
+        try:
+            if seconds:
+                member.wait(seconds)
+            if member is batch.sender:
+                batch.record(self._try(coalescer.start(batch), tries))
+            return member.outcome
+        finally:
+            coalescer.leave(batch, member)
+
+    async def _ashare_try(self, request: Request, tries: _Tries) -> coalescing.Outcome:
+        coalescer, member = self._coalescers.current(), coalescing.AsyncMember(request)
+        batch, seconds = coalescer.join(member, tries.deadline(is_pooled=False))
+        try:
+            if seconds:
+                await member.wait(seconds)
+            if member is batch.sender:
+                async with self._limit(request):
+                    batch.record(await self._atry(coalescer.start(batch), tries))
+            return member.outcome
+        finally:
+            coalescer.leave(batch, member)
+
+    def _try(self, request: Request, tries: _Tries) -> Try:
+        endpoint = self._endpoint()
+        connection = self._pool_for(request).take(endpoint)
+        deadline = tries.deadline(is_pooled=connection is not None)
+        try:
+            connection = connection or _connect(endpoint, deadline)
+            return Try(endpoint, connection, self._exchange(connection, request, deadline))
+        except OSError as error:
+            return Try(endpoint, connection, error)
+
+    async def _atry(self, request: Request, tries: _Tries) -> Try:
+        endpoint = self._endpoint()
+        connection = self._connections.take(endpoint)
+        deadline = tries.deadline(is_pooled=connection is not None)
+        try:
+            connection = connection or await asyncio.to_thread(_connect, endpoint, deadline)
+            return Try(endpoint, connection, await self._aexchange(connection, request, deadline))
+        except OSError as error:
+            return Try(endpoint, connection, error)
 
     def skip(self, endpoint: Endpoint) -> int:
         """Prefers the node after `endpoint`, and returns the number of nodes."""
@@ -207,24 +249,27 @@ class Client(Transport):
             self._connections.release(connection, response is not None)
 
 
-class _Limits:
-    """A semaphore for each event loop."""
+class _PerLoop(Generic[T]):
+    """A value for each event loop of the current process."""
 
-    def __init__(self, count: int) -> None:
-        self._count = count
-        self._limits: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self._values: dict[asyncio.AbstractEventLoop | None, T] = {}
         self._pid = os.getpid()
 
-    def current(self) -> asyncio.Semaphore:
+    def current(self) -> T:
+        return self.of(asyncio.get_running_loop())
+
+    def of(self, loop: asyncio.AbstractEventLoop | None) -> T:
+        """Without a loop, returns the value that the blocking calls of all threads share."""
         if (pid := os.getpid()) != self._pid:
-            self._limits = {}
+            self._values = {}
             self._pid = pid
-        loop = asyncio.get_running_loop()
-        if (limit := self._limits.get(loop)) is None:
-            for closed in [other for other in list(self._limits) if other.is_closed()]:
-                self._limits.pop(closed, None)
-            limit = self._limits[loop] = asyncio.Semaphore(self._count)
-        return limit
+        if (value := self._values.get(loop)) is None:
+            for closed in [other for other in list(self._values) if other and other.is_closed()]:
+                self._values.pop(closed, None)
+            value = self._values[loop] = self._create()
+        return value
 
 
 class _Direct(Transport):

@@ -4,12 +4,22 @@ from __future__ import annotations
 
 import os
 import time
+from typing import NamedTuple
 
 from .._endpoints import Endpoint
-from .http import Connection
+from .http import Connection, Response
 
 # Nodes close connections that have been idle for 75 s.
 _IDLE_SECONDS_MAX = 60.0
+
+
+class Try(NamedTuple):
+    """A finished try of a request."""
+
+    endpoint: Endpoint
+    connection: Connection | None
+    """None if connecting has failed."""
+    outcome: Response | OSError
 
 
 class Connections:

@@ -41,6 +41,8 @@ class Request(NamedTuple):
     """Is called regularly while a blocking request waits. A true result raises `Abandoned`."""
     on_retry: Callable[[str], None] | None = None
     """Receives the cause before a blocking request is repeated."""
+    task_id: str | None = None
+    """The ID in the path of a submission that may share its first try with concurrent ones."""
 
 
 class Abandoned(Exception):
