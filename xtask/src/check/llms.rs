@@ -78,7 +78,10 @@ fn first_sentence(page: &str) -> Option<String> {
         paragraphs.nth(1).filter(|it| !it.starts_with(['#', '|', '-']) && !it.starts_with("```"))?;
     let mut text = paragraph.split_whitespace().collect::<Vec<_>>().join(" ");
     while let Some((before, rest)) = text.split_once("](") {
-        let (start, label) = before.rsplit_once('[')?;
+        // A label can contain pairs of brackets, as in `[archive]`.
+        let is_balanced = |label: &str| label.matches('[').count() == label.matches(']').count();
+        let mut splits = before.rmatch_indices('[').map(|(at, _)| (&before[..at], &before[at + 1..]));
+        let (start, label) = splits.find(|(_, label)| is_balanced(label))?;
         text = format!("{start}{label}{}", rest.split_once(')')?.1);
     }
     let sentence = text.split(". ").next()?.trim_end_matches(['.', ':']);
@@ -94,6 +97,7 @@ mod tests {
         for (page, expected) in [
             ("# A\n\nOne [b](b.md#c) in `a.toml`,\nand [c](c.md). Two.\n", Some("One b in `a.toml`, and c.")),
             ("<!-- Generated -->\n\n# A\n\n`a` has these:\n\n- b\n", Some("`a` has these.")),
+            ("# A\n\nEach [`[b]`](b.md) has one.\n", Some("Each `[b]` has one.")),
             ("# A\n\n## B\n\nText.\n", None),
             ("# A\n\n| B |\n", None),
         ] {
