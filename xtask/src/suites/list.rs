@@ -141,7 +141,7 @@ pub(super) const SUITES: &[Suite] = &[
         "200 outages combined with other faults and changes of machines"),
     suite("ordinary", 9, ALONE, Production, "faults --parts ordinary",
         "Routine operations on a cluster with every kind of work"),
-    suite("soak", 48, 120, Production, "faults --parts soak",
+    suite("soak", 48, 150, Production, "faults --parts soak",
         "All features together under faults for 45 minutes, after a rolling upgrade"),
     suite("years", 15, ALONE, Production, "faults --parts years",
         "A single node and a TLS cluster through three simulated years"),
