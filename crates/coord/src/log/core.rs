@@ -28,6 +28,7 @@ use super::{Change, Live, LogOptions, LogStats};
 use crate::Limit;
 
 mod cleaning;
+mod combining;
 mod repack;
 
 /// An encoded segment, kept until ZooKeeper has confirmed it because it may have to be sent again.
@@ -39,7 +40,7 @@ pub(super) struct Sealed {
     pub(super) deletes: Range<u64>,
 }
 
-/// ZooKeeper's response to the write of a segment.
+/// ZooKeeper's response to a transaction, which applies to each of its segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Response {
     Committed,
@@ -59,7 +60,8 @@ pub(super) const REGROW: (u32, u32) = (64, 1 << 20);
 /// The next action of the log's writer.
 #[derive(Debug)]
 pub(super) enum Take {
-    Send(Sealed),
+    /// Send these consecutive segments in one transaction.
+    Send(Vec<Sealed>),
     /// Wait briefly, so that more changes fit into the next segment, then poll again.
     Linger,
     Nothing,
@@ -78,7 +80,10 @@ struct Queued<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Waiting,
-    Sent,
+    /// `is_first` is true for the first segment of a transaction.
+    Sent {
+        is_first: bool,
+    },
     Doubtful,
     Landed,
 }
@@ -115,6 +120,7 @@ pub(super) struct Core<T> {
     segment_bytes: usize,
     /// Number of successful writes until longer segments are tried again, and the value at which this countdown starts.
     regrow: (u32, u32),
+    pause: combining::Pause,
     /// ZooKeeper setting that makes it reject the next segment; `None` while it accepts segments.
     rejected: Option<Limit>,
     epoch: u64,
@@ -142,6 +148,7 @@ impl<T> Core<T> {
             disk: None,
             segment_bytes,
             regrow: (0, REGROW.0),
+            pause: combining::Pause::new(),
             rejected: None,
             options,
             epoch,
@@ -187,8 +194,8 @@ impl<T> Core<T> {
         Ok(())
     }
 
-    /// Returns the next segment to send, if there is one. `lingered` is true if the time to wait for more changes has
-    /// passed.
+    /// Returns the next transaction to send, if there is one. `lingered` is true if the time to wait for more
+    /// changes has passed.
     pub(super) fn take(&mut self, lingered: bool) -> Take {
         if self.state == State::Failed || self.flight.iter().any(|flight| flight.stage == Stage::Doubtful) {
             return Take::Nothing;
@@ -196,27 +203,28 @@ impl<T> Core<T> {
         if self.sent() >= self.options.in_flight {
             return Take::Nothing;
         }
-        if let Some(waiting) = self.flight.iter_mut().find(|flight| flight.stage == Stage::Waiting) {
-            waiting.stage = Stage::Sent;
-            return Take::Send(waiting.sealed.clone());
+        if let Some(waiting) = self.flight.iter().position(|flight| flight.stage == Stage::Waiting) {
+            return Take::Send(self.combine(waiting));
         }
         if self.queue.is_empty() {
             // One slot is reserved for the next append.
             let room = self.flight.is_empty() || self.flight.len() + 1 < self.options.in_flight;
-            return if room && self.state == State::Open && self.needs_cleaning() {
-                self.seal()
-            } else {
-                Take::Nothing
-            };
+            if !(room && self.state == State::Open && self.needs_cleaning()) {
+                return Take::Nothing;
+            }
+        } else {
+            let little = self.queue_bytes < self.bounds.segment_bytes / 2;
+            if little && !self.flight.is_empty() && !lingered && !self.options.linger.is_zero() {
+                return Take::Linger;
+            }
         }
-        let little = self.queue_bytes < self.bounds.segment_bytes / 2;
-        if little && !self.flight.is_empty() && !lingered && !self.options.linger.is_zero() {
-            return Take::Linger;
-        }
-        self.seal()
+        let next = self.flight.len();
+        self.seal();
+        if self.flight.len() > next { Take::Send(self.combine(next)) } else { Take::Nothing }
     }
 
-    fn seal(&mut self) -> Take {
+    /// Adds a waiting segment with queued appends and moved records, unless it would be empty.
+    fn seal(&mut self) {
         let payload_max = payload_bytes_max(self.bounds.segment_bytes);
         let needs_cleaning = self.needs_cleaning();
         // Reserves a share of the segment for cleaning, so that neither appends nor cleaning are starved.
@@ -260,14 +268,16 @@ impl<T> Core<T> {
             self.index.abort_segment();
             // Appends do not wait for a compaction that cannot proceed.
             self.cleaning_debt = 0;
-            return if only_cleans { self.seal() } else { Take::Nothing };
+            if only_cleans {
+                self.seal();
+            }
+            return;
         }
         let header = Header { epoch: self.epoch, writer: self.writer, sequence, oldest: self.index.oldest() };
         let bytes = self.encode(encoder, header);
         self.index.end_segment(Length::of(&bytes));
         let sealed = Sealed { sequence, bytes, deletes };
-        self.flight.push_back(Flight { sealed: sealed.clone(), tickets, stage: Stage::Sent, maybe: false });
-        Take::Send(sealed)
+        self.flight.push_back(Flight { sealed, tickets, stage: Stage::Waiting, maybe: false });
     }
 
     fn encode(&self, encoder: Encoder, header: Header) -> Bytes {
@@ -279,26 +289,35 @@ impl<T> Core<T> {
         }
     }
 
-    /// Processes ZooKeeper's response for the segment at position `sequence`. Returns the results of the appends that it
-    /// resolves.
-    pub(super) fn on_response(&mut self, sequence: u64, response: Response) -> Done<T> {
-        let Some(flight) = self.flight.iter_mut().find(|flight| flight.sealed.sequence == sequence) else {
-            return Vec::new();
-        };
+    /// Processes ZooKeeper's response to the transaction with the segments at the positions `sequences`. Returns
+    /// the results of the appends that it resolves.
+    pub(super) fn on_response(&mut self, sequences: Range<u64>, response: Response) -> Done<T> {
+        let flights = self.flight.iter_mut().filter(|flight| sequences.contains(&flight.sealed.sequence));
+        let flights: Vec<_> = flights.collect();
+        let count = flights.len();
         match response {
+            _ if count == 0 => Vec::new(),
             Response::Committed => {
-                flight.stage = Stage::Landed;
+                flights.into_iter().for_each(|flight| flight.stage = Stage::Landed);
                 self.rejected = None;
-                self.regrow();
+                for _ in 0..count {
+                    self.pause.committed();
+                    self.regrow();
+                }
                 self.confirm()
             }
             Response::Doubtful { maybe } => {
-                flight.stage = Stage::Doubtful;
-                flight.maybe |= maybe;
+                for flight in flights {
+                    flight.stage = Stage::Doubtful;
+                    flight.maybe |= maybe;
+                }
+                if count > 1 {
+                    self.pause.failed();
+                }
                 Vec::new()
             }
             // The fence also rejects all later segments.
-            Response::Deposed => self.end(CommitError::Deposed, sequence),
+            Response::Deposed => self.end(CommitError::Deposed, sequences.start),
         }
     }
 
@@ -362,7 +381,7 @@ impl<T> Core<T> {
         self.state = State::Failed;
         let mut done = self.confirm();
         for flight in self.flight.drain(..) {
-            let is_pending = matches!(flight.stage, Stage::Sent | Stage::Landed);
+            let is_pending = matches!(flight.stage, Stage::Sent { .. } | Stage::Landed);
             let maybe = flight.maybe || (is_pending && flight.sealed.sequence < rejected_from);
             let error = if maybe { CommitError::Unknown } else { unwritten };
             done.extend(flight.tickets.into_iter().map(|(ticket, _)| (ticket, Err(error))));
@@ -401,8 +420,9 @@ impl<T> Core<T> {
         unsent && self.sent() == 0
     }
 
+    /// Returns the number of transactions whose response is pending.
     fn sent(&self) -> usize {
-        self.flight.iter().filter(|flight| flight.stage == Stage::Sent).count()
+        self.flight.iter().filter(|flight| flight.stage == Stage::Sent { is_first: true }).count()
     }
 
     fn used_bytes(&self) -> u64 {

@@ -1,6 +1,7 @@
 //! The writer task: sends the segments that the core seals, passes the responses to the core, and looks up segments whose
 //! response was lost.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ const QUOTA_EVERY: Duration = Duration::from_secs(10);
 /// Interval between two reads of a keeper's disk limits. Other writers can fill a disk within seconds.
 const DISK_EVERY: Duration = Duration::from_secs(1);
 
-type Responses = FuturesOrdered<BoxFuture<'static, (u64, Result<(), SubmitError>)>>;
+type Responses = FuturesOrdered<BoxFuture<'static, (Range<u64>, Result<(), SubmitError>)>>;
 
 /// Writes queued changes to ZooKeeper until the log is stopped and everything is written, or the log fails. Waits for
 /// as long as the session exists if the connection is lost or the term's lease has lapsed.
@@ -82,7 +83,7 @@ pub(super) async fn run(shared: Arc<Shared>, linger: Duration) {
             biased;
             // Polled first, so that it is not starved under load.
             () = &mut quota => {}
-            Some((sequence, result)) = responses.next() => on_response(&shared, sequence, result, &mut rejections),
+            Some((sequences, result)) = responses.next() => on_response(&shared, sequences, result, &mut rejections),
             () = shared.wake.notified() => {}
             () = shared.store.down(), if connection == Connection::Up => {}
             up = shared.store.up(), if connection != Connection::Up => {
@@ -128,22 +129,28 @@ impl Drop for Alive {
     }
 }
 
-fn send(shared: &Shared, sealed: &Sealed, responses: &mut Responses) {
+fn send(shared: &Shared, sealed: &[Sealed], responses: &mut Responses) {
     shared.names.failpoints.polled("coord.send");
     shared.names.failpoints.pass("coord.send");
-    let sequence = sealed.sequence;
+    let first = sealed.first().map_or(0, |first| first.sequence);
+    let sequences = first..first + sealed.len() as u64;
     if !shared.names.permits() {
         // The lease has lapsed since the last check. Marked as doubtful, the segment is looked up and sent again later.
-        shared.core().on_response(sequence, Response::Doubtful { maybe: false });
+        shared.core().on_response(sequences, Response::Doubtful { maybe: false });
         return;
     }
     let response = shared.store.submit(shared.names.commit(sealed));
-    responses.push_back(Box::pin(async move { (sequence, response.await) }));
+    responses.push_back(Box::pin(async move { (sequences, response.await) }));
     // Segments must be sent in order, and each is sent at the first poll of its future. `FuturesOrdered` polls new
     // futures in the order in which they were added.
 }
 
-fn on_response(shared: &Shared, sequence: u64, result: Result<(), SubmitError>, rejections: &mut Rejections) {
+fn on_response(
+    shared: &Shared,
+    sequences: Range<u64>,
+    result: Result<(), SubmitError>,
+    rejections: &mut Rejections,
+) {
     let response = match result {
         Ok(()) => {
             rejections.taken();
@@ -168,18 +175,18 @@ fn on_response(shared: &Shared, sequence: u64, result: Result<(), SubmitError>, 
             Response::Doubtful { maybe: false }
         }
         Err(SubmitError::Rejected { step, why }) => {
-            let path = shared.names.segment(sequence);
+            let path = shared.names.segment(sequences.start);
             return shared.fail(LogFailure::Corrupt(format!(
                 "cannot write {path}: operation {step} of the transaction failed: {why:?}"
             )));
         }
     };
     if response == Response::Deposed {
-        let done = shared.core().on_response(sequence, response);
+        let done = shared.core().on_response(sequences, response);
         Shared::send_results(done);
         return shared.fail(LogFailure::Deposed);
     }
-    let done = shared.core().on_response(sequence, response);
+    let done = shared.core().on_response(sequences, response);
     Shared::send_results(done);
 }
 

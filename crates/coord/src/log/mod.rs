@@ -10,7 +10,7 @@
 //!
 //! A record is the complete state of a key at some revision; replay keeps the highest revision. The cleaner copies live records
 //! of the oldest segments to the tail, and deletes each old segment in the transaction that writes the last of them. It runs
-//! inside the only writer, so it cannot race an append.
+//! inside the only writer, so it cannot race an append. Consecutive segments share a transaction if they fit.
 //!
 //! **Invariant:** an append is confirmed only when it and everything before it are committed.
 //!

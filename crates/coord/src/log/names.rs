@@ -1,7 +1,5 @@
 //! Paths of the log's nodes, and the transactions that write them.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use failpoints::{Bug, Failpoints};
 use lifecycle::{Progress, StallDetector};
@@ -75,26 +73,29 @@ impl Names {
         Step::Check { path: self.epoch_path.clone(), version: self.epoch }
     }
 
-    /// Returns the transaction that writes a segment. It checks that the segment before this one exists.
+    /// Returns the transaction that writes consecutive segments. It checks that the segment before them exists.
     ///
     /// The first segment of a log has none before it. Its transaction writes to the parent node instead, which succeeds
     /// only once. Otherwise a leader that reads outdated data, and so sees no log, could start a second one.
-    pub(super) fn commit(&self, sealed: &Sealed) -> Vec<Step> {
-        self.transaction(sealed.sequence, sealed.bytes.clone(), sealed.deletes.clone())
+    pub(super) fn commit(&self, segments: &[Sealed]) -> Vec<Step> {
+        let mut steps = vec![self.fence()];
+        steps.extend(segments.first().map(|first| self.chain(first.sequence)));
+        for Sealed { sequence, bytes, deletes } in segments {
+            steps.push(Step::Create { path: self.segment(*sequence), data: bytes.clone() });
+            steps.extend(deletes.clone().map(|old| Step::Delete { path: self.segment(old) }));
+        }
+        steps
     }
 
-    fn transaction(&self, sequence: u64, data: Bytes, deletes: Range<u64>) -> Vec<Step> {
-        let chain = if self.failpoints.injects(Bug::NoChainCheck) {
+    fn chain(&self, sequence: u64) -> Step {
+        if self.failpoints.injects(Bug::NoChainCheck) {
             // A check that always holds, so that the other steps keep their positions.
             self.fence()
         } else if sequence == 1 {
             Step::Set { path: self.log.clone(), data: Bytes::from_static(DIRECTORY_MARK), version: 0 }
         } else {
             Step::Check { path: self.segment(sequence - 1), version: 0 }
-        };
-        let create = Step::Create { path: self.segment(sequence), data };
-        let deletes = deletes.map(|old| Step::Delete { path: self.segment(old) });
-        [self.fence(), chain, create].into_iter().chain(deletes).collect()
+        }
     }
 }
 
@@ -106,10 +107,10 @@ pub(super) fn segment(log: &str, sequence: u64) -> String {
 /// Index of the step that fails once another leader has been elected, in every transaction.
 pub(super) const FENCE: usize = 0;
 
-/// Index of the step that checks the previous segment, in the transaction that writes a segment.
+/// Index of the step that checks the previous segment, in a transaction that writes segments.
 pub(super) const CHAIN: usize = 1;
 
-/// Index of the step that creates the segment, in the transaction that writes it.
+/// Index of the step that creates the first segment of a transaction.
 pub(super) const CREATE: usize = 2;
 
 #[cfg(test)]

@@ -139,7 +139,7 @@ async fn attempt(
             Authority::Lapsed | Authority::Held => AttemptError::Lost,
         });
     }
-    match store.submit(names.commit(&sealed)).await {
+    match store.submit(names.commit(std::slice::from_ref(&sealed))).await {
         Ok(()) => Ok(Opened { index, changed, body_bytes, opening }),
         Err(SubmitError::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => {
             Err(AttemptError::Fatal(OpenError::Deposed))

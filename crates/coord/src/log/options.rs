@@ -22,7 +22,7 @@ const ALARM: (u64, u64) = (4, 5);
 pub struct LogOptions {
     /// Maximum size of a segment in bytes, header included; 1 KiB to 64 KiB.
     pub segment_bytes_max: usize,
-    /// Upper bound on segments that are sent before the first of them is confirmed; at least 1.
+    /// Upper bound on transactions that are sent before the first of them is confirmed; at least 1.
     pub in_flight: usize,
     /// Time to wait for more changes before a small segment is sent; at most 2 ms. Applies only while another segment is
     /// unconfirmed, so that an idle log writes immediately.

@@ -1,6 +1,7 @@
 //! Tests of the whole log on an in-memory service, with paused time.
 
 mod bodies;
+mod combining;
 mod faults;
 mod follower;
 mod model;

@@ -12,7 +12,7 @@ use super::{Core, Flight, REGROW, Sealed, Stage};
 use crate::log::codec::{Encoder, HEADER_BYTES, Header, Length, Record, decode, record_bytes};
 
 /// Upper bound on the bytes that the deletion of one old segment adds to a request.
-const DELETE_BYTES: usize = 256;
+pub(super) const DELETE_BYTES: usize = 256;
 
 /// A segment that is being filled with records.
 struct Part<T> {
