@@ -45,8 +45,8 @@ pub struct Options {
     pub stop_timeout: Duration,
     /// Number of transactions after which a snapshot is written and a new log segment begins. Default 100,000.
     pub snapshot_every_txns: u64,
-    /// Bytes of log after which a snapshot is written and a new log segment begins. This limits how much log the next start
-    /// has to replay. Default 64 MiB.
+    /// Bytes of log after which a snapshot is written and a new log segment begins, unless the state is larger. This
+    /// limits how much log the next start has to replay. Default 64 MiB.
     pub snapshot_every_bytes: u64,
 }
 

@@ -109,7 +109,8 @@ use crate::state::{Image, State, Txn};
 pub struct Options {
     /// Transactions after which a snapshot is due. Default 100,000.
     pub snapshot_every_txns: u64,
-    /// Bytes of log after which a snapshot is due. Bounds the size of a segment and the time of recovery. Default 64 MiB.
+    /// Bytes of log after which a snapshot is due, unless the state is larger. Bounds the size of a segment and the
+    /// time of recovery. Default 64 MiB.
     pub snapshot_every_bytes: u64,
     /// Number of snapshots to keep if there is space, at least 1. The log is kept back to the oldest of these snapshots. Default 3.
     pub snapshots_kept: usize,
@@ -317,8 +318,10 @@ impl Store {
     /// or does not fit.
     #[must_use]
     pub fn snapshot_due(&self) -> bool {
+        // With a fixed interval, each byte of the log would cost more as the state grows.
+        let log_bytes_max = self.options.snapshot_every_bytes.max(self.contents.state_bytes);
         let is_regular = self.txns_since_snapshot >= self.options.snapshot_every_txns
-            || self.bytes_since_snapshot >= self.options.snapshot_every_bytes;
+            || self.bytes_since_snapshot >= log_bytes_max;
         let is_due = self.reserve.division().map_or(is_regular, |it| {
             // A snapshot that fails or frees nothing must not be repeated after every write.
             let may_repeat = self.bytes_since_snapshot >= it.usage.volume.step_bytes();

@@ -93,6 +93,21 @@ fn the_largest_allowed_state_never_fills_the_volume() {
 }
 
 #[test]
+fn snapshots_write_no_more_than_the_log() {
+    let mut fixture = Fixture::on(FakeDisk::default().sized(VOLUME_BYTES * 8));
+    fixture.store.append(&[fixture.state.create_session(1, 4_000, [0; 16], 0).txn]).unwrap();
+    fixture.grow_to(VOLUME_BYTES / 2);
+    let mut seen = std::collections::BTreeSet::from_iter(fixture.snapshots());
+    let before = seen.len();
+    for _ in 0..40 {
+        fixture.churn(VOLUME_BYTES / 20);
+        seen.extend(fixture.snapshots());
+    }
+    // The log has grown by four times the state.
+    assert!((3..=5).contains(&(seen.len() - before)), "{seen:?}");
+}
+
+#[test]
 fn the_store_continues_on_a_volume_that_others_have_filled() {
     let mut fixture = Fixture::new();
     fixture.grow_to(VOLUME_BYTES / 16);
