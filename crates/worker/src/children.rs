@@ -3,6 +3,7 @@
 //! **Invariant:** both are parts of the attempt's [`Scope`]. They are stopped when it ends, and the attempt
 //! counts as running until they are gone.
 
+mod mark;
 mod process_group;
 
 use std::ffi::OsStr;
@@ -21,7 +22,7 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use self::process_group::{Group, MARK_VARIABLE};
+use self::process_group::Group;
 use crate::failure::Failure;
 
 /// Starts the futures and subprocesses of one attempt, or of one run of a leader service. Dropping it stops
@@ -59,7 +60,8 @@ impl Children {
     pub fn command(&self, scope: &Scope, program: &OsStr) -> io::Result<Command> {
         let Group { id, mark } = self.process_group(scope)?;
         let mut command = Command::new(program);
-        command.process_group(id).env(MARK_VARIABLE, mark.to_string()).stdin(Stdio::null());
+        command.process_group(id).stdin(Stdio::null());
+        mark.apply(command.as_std_mut());
         Ok(command)
     }
 

@@ -318,9 +318,10 @@ impl Context {
     ///
     /// The processes share a process group. It receives SIGTERM when the attempt is cancelled, and SIGKILL
     /// when the handler returns, when its grace period is over, or when the worker's process ends in any way.
-    /// The attempt and its locks last until the group is empty. A group that a process creates, as GNU
-    /// `timeout` does, is treated alike if it inherits the variable `TASKD_PROCESS_GROUP`. A process that
-    /// starts a session, as a daemon does, is not affected.
+    /// The same applies to a descendant that leaves the group, as a daemon does. It is recognized by the
+    /// variable `TASKD_PROCESS_GROUP` or by its value of `RLIMIT_LOCKS`, and escapes only if it replaces both.
+    /// The attempt and its locks last until all of these processes are gone. A process that another service
+    /// starts on request, such as a systemd unit or a container, is not a descendant and keeps running.
     ///
     /// # Errors
     /// The attempt has ended, or `/bin/sh` cannot be started. That shell kills the group if the worker dies.

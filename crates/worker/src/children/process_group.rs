@@ -5,9 +5,8 @@
 //! stopped. A thread signals the group while the worker runs, so that neither a blocked handler nor a stopped
 //! runtime can delay that.
 //!
-//! GNU `timeout` and shells with job control create further groups in the worker's session. These *strays*
-//! are recognized by an environment variable. The thread signals them too, and a second shell, the *sweeper*,
-//! kills them if the guard ends first.
+//! Daemons, GNU `timeout` and shells with job control leave the group. These *strays* are recognized by their
+//! [`Mark`]. The thread signals them too, and a second shell, the *sweeper*, kills them if the guard ends first.
 //!
 //! **Invariant:** the guard is reaped after the last signal, so the group's ID cannot have been reused. If
 //! the application reaps it earlier, as by ignoring SIGCHLD, the signals stop as soon as the group is gone.
@@ -29,30 +28,37 @@ use executor::Scope;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{WaitPidFlag, waitpid};
-use nix::unistd::{Pid, getpgid, getpgrp, getsid};
+use nix::unistd::{Pid, getpgrp};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Host;
+use super::mark::Mark;
 
 const SHELL: &str = "/bin/sh";
-
-/// The environment variable that contains [`Group::mark`].
-pub(super) const MARK_VARIABLE: &str = "TASKD_PROCESS_GROUP";
 
 /// Makes a script ignore the signals that terminals, service managers and scripts send to a group.
 const TRAP: &str = "trap '' HUP INT QUIT PIPE ALRM TERM USR1 USR2 TSTP TTIN TTOU";
 
 const GUARD: &str = "echo; while read -r line; do :; done; kill -s KILL 0";
 
-/// Waits for the end of the guard. `ids` sets the group and the session from proc_pid_stat(5).
+/// Waits for the end of the guard, and kills the processes with the mark `$1` or `$2` until no new ones appear.
+/// A shell has no process descriptors, so it checks each process again just before the signal. The working
+/// directory keeps referring to that process even if its ID is reused.
 const SWEEPER: &str = r#"
 while read -r line; do :; done
-ids() { read -r stat <"$1/stat" && set -- ${stat##*\)} && group=$3 session=$4; }
-ids /proc/$$ && own=$session
-for round in 1 2; do
-    for file in $(grep -lsF "$1" /proc/[0-9]*/environ); do
-        ids "${file%/*}" && [ "$session" = "$own" ] && kill -s KILL -- "-$group"
+sweep() {
+    files=$(grep -lsF "$2" /proc/[0-9]*/"$1")
+    found="$found $files"
+    for file in $files; do
+        cd "${file%/*}" && grep -qsF "$2" "$1" && read -r pid rest <stat && kill -s KILL "$pid"
+        cd /
     done
+}
+round=0 found=none
+while [ "$found" != "$previous" ] && [ $((round += 1)) -le 100 ]; do
+    previous=$found found=
+    sweep limits "$1"
+    sweep environ "$2"
 done
 "#;
 
@@ -73,8 +79,7 @@ const CHECKS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_mi
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Group {
     pub(super) id: i32,
-    /// A random number.
-    pub(super) mark: u128,
+    pub(super) mark: Mark,
 }
 
 /// Creates a group that ends with `scope`. Retains `running` until its processes are gone.
@@ -82,8 +87,8 @@ pub(super) fn start(scope: Scope, host: Option<Host>, running: TaskTrackerToken)
     let failed = |error: io::Error| {
         io::Error::new(error.kind(), format!("cannot start {SHELL} to guard the subprocesses: {error}"))
     };
-    let mark = rand::random();
-    let mut guard = Guard::start(host, format!("{MARK_VARIABLE}={mark}")).map_err(failed)?;
+    let mark = Mark::random();
+    let mut guard = Guard::start(host, mark).map_err(failed)?;
     let id = guard.group().as_raw();
     // A subprocess that starts after the cancellation cleans up, and must not be asked to stop.
     let terminates = !scope.cancelled.is_cancelled();
@@ -96,7 +101,7 @@ pub(super) fn start(scope: Scope, host: Option<Host>, running: TaskTrackerToken)
     Ok(Group { id, mark })
 }
 
-/// Returns once the group has no processes. Like any part of a scope, this is limited by the lease.
+/// Returns once the scope has no processes. Like any part of a scope, this is limited by the lease.
 fn supervise(guard: &mut Guard, scope: &Scope, mut terminates: bool) {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
@@ -112,6 +117,9 @@ fn supervise(guard: &mut Guard, scope: &Scope, mut terminates: bool) {
         let _ = guard.renew();
         thread::park_timeout(RENEWAL_INTERVAL);
     }
+    // Killing the group would start the sweeper, which must remain until the strays are killed. Members are
+    // included, so that a script does not continue after the death of its stray.
+    guard.signal_marked(Signal::SIGKILL, |_| true);
     guard.dismiss_sweeper();
     let mut checks = CHECKS;
     loop {
@@ -119,7 +127,7 @@ fn supervise(guard: &mut Guard, scope: &Scope, mut terminates: bool) {
         let is_last = scope.parts.len() == 1;
         guard.signal(Signal::SIGKILL);
         thread::sleep(checks.next_delay());
-        if is_last && guard.running_groups().is_empty() {
+        if is_last && !guard.processes().iter().any(|process| process.is_running) {
             return;
         }
     }
@@ -140,10 +148,11 @@ struct Guard {
     input: UnixStream,
     host: Option<Host>,
     sweeper: Option<Child>,
-    /// The entry in the environment of the scope's processes.
-    mark: String,
-    /// The other groups that have been signaled.
-    strays: BTreeSet<Pid>,
+    mark: Mark,
+    /// The guard's start time in clock ticks. No older process belongs to the scope.
+    started: u64,
+    /// The groups of the processes that have been signaled.
+    groups: BTreeSet<Pid>,
     /// True once the group's ID is free for reuse.
     is_gone: bool,
 }
@@ -151,12 +160,13 @@ struct Guard {
 fn shell(name: &str, script: &str) -> Command {
     let mut command = Command::new(SHELL);
     command.args(["-c", &format!("{TRAP}; {script}"), name]).env_clear().current_dir("/").process_group(0);
+    Mark::withhold(&mut command);
     command
 }
 
 impl Guard {
     /// Starts the guard and the sweeper, and waits until the guard ignores signals.
-    fn start(host: Option<Host>, mark: String) -> io::Result<Self> {
+    fn start(host: Option<Host>, mark: Mark) -> io::Result<Self> {
         let (socket, input) = UnixStream::pair()?;
         socket.set_read_timeout(Some(START_TIMEOUT))?;
         let (reader, writer) = io::pipe()?;
@@ -165,10 +175,13 @@ impl Guard {
             .stdout(OwnedFd::from(input.try_clone()?))
             .stderr(writer)
             .spawn()?;
-        let strays = BTreeSet::new();
-        let mut guard = Self { process, socket, input, host, sweeper: None, mark, strays, is_gone: false };
+        let groups = BTreeSet::new();
+        let started = Process::read(Pid::from_raw(process.id().cast_signed())).map_or(0, |it| it.started);
+        let mut guard =
+            Self { process, socket, input, host, sweeper: None, mark, started, groups, is_gone: false };
         let mut sweeper = shell("taskd-sweeper", SWEEPER);
-        sweeper.arg(&guard.mark).stdin(reader).stdout(Stdio::null()).stderr(Stdio::null());
+        sweeper.args([mark.in_limits(), mark.in_environment()]);
+        sweeper.stdin(reader).stdout(Stdio::null()).stderr(Stdio::null());
         guard.sweeper = Some(sweeper.spawn()?);
         guard.socket.read_exact(&mut [0])?;
         guard.socket.set_nonblocking(true)?;
@@ -197,33 +210,28 @@ impl Guard {
     /// Signals the group and its strays.
     fn signal(&mut self, signal: Signal) {
         self.signal_group(Some(signal));
-        for group in self.running_groups() {
-            if group != self.group() {
-                let _ = killpg(group, signal);
-                self.strays.insert(group);
-            }
+        let signaled = (!self.is_gone).then(|| self.group());
+        self.signal_marked(signal, |process| Some(process.group) != signaled);
+    }
+
+    fn signal_marked(&mut self, signal: Signal, filter: impl Fn(&Process) -> bool) {
+        for process in self.processes().into_iter().filter(filter) {
+            self.mark.signal(process.pid, signal);
+            self.groups.insert(process.group);
         }
     }
 
-    /// Returns the groups in which the scope has a process that has not exited. Signal 0 cannot determine
-    /// that, because it also finds zombies, which their parent may never reap.
-    fn running_groups(&self) -> BTreeSet<Pid> {
-        let session = getsid(None);
+    fn is_member(&self, process: &Process) -> bool {
+        process.group == self.group() && !self.is_gone
+    }
+
+    /// Returns the scope's processes, including zombies, which their parent may never reap.
+    fn processes(&self) -> Vec<Process> {
         let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         entries
-            .filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Pid::from_raw))
-            .filter(|pid| getsid(Some(*pid)) == session)
-            .filter_map(|pid| getpgid(Some(pid)).ok().filter(|group| self.runs(pid, *group)))
+            .filter_map(|entry| Process::read(Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)))
+            .filter(|it| it.started >= self.started && (self.is_member(it) || self.mark.is_on(it.pid)))
             .collect()
-    }
-
-    fn runs(&self, pid: Pid, group: Pid) -> bool {
-        let read = |file| std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        if group == self.group() && !self.is_gone {
-            return is_running(&String::from_utf8_lossy(&read("stat")));
-        }
-        // A zombie has no environment.
-        group != getpgrp() && read("environ").split(|byte| *byte == 0).any(|it| it == self.mark.as_bytes())
     }
 
     fn dismiss_sweeper(&mut self) {
@@ -246,7 +254,9 @@ impl Drop for Guard {
         }
         // The first process of a container inherits the orphans, whose zombies would use up its PIDs.
         if std::process::id() == 1 {
-            for group in self.strays.iter().chain([&self.group()]) {
+            // The application's other children are in its own group.
+            self.groups.remove(&getpgrp());
+            for group in self.groups.iter().chain([&self.group()]) {
                 let members = Pid::from_raw(-group.as_raw());
                 while waitpid(members, Some(WaitPidFlag::WNOHANG)).is_ok_and(|it| it.pid().is_some()) {}
             }
@@ -254,30 +264,49 @@ impl Drop for Guard {
     }
 }
 
-/// Interprets the fields `state` and `num_threads` of proc_pid_stat(5). The main thread can be a zombie while
-/// others are running.
-fn is_running(stat: &str) -> bool {
-    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let has_exited = matches!(fields.next(), None | Some("Z" | "X"));
-    let threads: u32 = fields.nth(16).and_then(|count| count.parse().ok()).unwrap_or(0);
-    !has_exited || threads > 1
+/// The relevant fields of proc_pid_stat(5).
+#[derive(Debug, PartialEq, Eq)]
+struct Process {
+    pid: Pid,
+    group: Pid,
+    /// The start time in clock ticks.
+    started: u64,
+    is_running: bool,
+}
+
+impl Process {
+    fn read(pid: Pid) -> Option<Self> {
+        Self::parse(pid, &String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/stat")).ok()?))
+    }
+
+    fn parse(pid: Pid, stat: &str) -> Option<Self> {
+        let mut fields = stat.rsplit(')').next()?.split_whitespace();
+        let has_exited = matches!(fields.next()?, "Z" | "X");
+        let group = Pid::from_raw(fields.nth(1)?.parse().ok()?);
+        let threads: u32 = fields.nth(14)?.parse().ok()?;
+        let started = fields.nth(1)?.parse().ok()?;
+        // The main thread can be a zombie while others are running.
+        Some(Self { pid, group, started, is_running: !has_exited || threads > 1 })
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::is_running;
+    use super::{Pid, Process};
 
     #[test]
     fn only_a_zombie_without_threads_has_exited() {
-        for (name, state, threads, expected) in [
+        for (name, state, threads, is_running) in [
             ("sh", "S", 1, true),
             ("sh", "D", 1, true),
             ("sh", "Z", 1, false),
             ("java", "Z", 2, true),
             ("a) Z (b", "R", 1, true),
         ] {
-            let stat = format!("7 ({name}) {state} 1 7 7 0 -1 4194304 9 9 9 9 9 9 9 9 20 0 {threads} 0 99");
-            assert_eq!(is_running(&stat), expected, "{stat}");
+            let stat = format!("7 ({name}) {state} 1 6 5 0 -1 4194304 9 9 9 9 9 9 9 9 20 0 {threads} 0 99");
+            let expected =
+                Process { pid: Pid::from_raw(7), group: Pid::from_raw(6), started: 99, is_running };
+            assert_eq!(Process::parse(expected.pid, &stat), Some(expected), "{stat}");
         }
     }
 }

@@ -8,13 +8,22 @@ use clock::{Clock, ManualClock};
 use executor::Executor;
 use proto::worker::{SyncResponse, WorkerEnd, WorkerOutcome, WorkerStart};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::process::{ChildStdout, Command};
 
 use super::{Leader, attempt, start};
 use crate::{Children, Client, Context, Kind};
 
 /// Prints the PID of a grandchild. Both processes ignore SIGTERM.
 const STUBBORN: &str = "trap '' TERM; sleep 100 & echo $!; wait";
+
+/// Scripts that print the PID of a process outside their group.
+const STRAYS: [&str; 4] = [
+    "timeout 100 sh -c 'echo $$; exec sleep 100'; true",
+    "setsid -f sh -c 'echo $$; exec sleep 100'",
+    "env -i setsid -f sh -c '(sh -c \"echo \\$\\$; exec sleep 100\" &)'",
+    "setsid -f bash -c 'ulimit -S -x hard; echo $$; exec sleep 100'",
+];
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Parent {
@@ -23,8 +32,8 @@ pub(super) enum Parent {
     Waits,
     /// Blocks its own thread, and starts a process whenever one has exited.
     Blocks,
-    /// Like `Fails`, but the processes have a group of their own.
-    Strays,
+    /// Like `Fails`, but starts an entry of [`STRAYS`].
+    Strays(usize),
     /// Saves the exit code of a process that handles SIGTERM.
     Terminates,
     /// Spawns a future that saves a checkpoint in a slow destructor, and returns an error.
@@ -60,7 +69,7 @@ async fn shell(context: &Context, script: &str) -> anyhow::Result<tokio::process
 pub(super) async fn parent(context: Context, request: Parent) -> anyhow::Result<()> {
     match request {
         Parent::Fails => drop(shell(&context, STUBBORN).await?),
-        Parent::Strays => drop(shell(&context, "timeout 100 sh -c 'echo $$; exec sleep 100'; true").await?),
+        Parent::Strays(index) => drop(shell(&context, STRAYS[index]).await?),
         Parent::Waits => drop(shell(&context, STUBBORN).await?.wait().await?),
         Parent::Blocks => {
             let mut command = context.command("sleep")?.into_std();
@@ -104,8 +113,8 @@ async fn run(request: Parent, cancels: bool) -> WorkerEnd {
 
 #[tokio::test]
 async fn descendants_are_gone_before_the_end_is_reported() {
-    let rows =
-        [(Parent::Fails, false), (Parent::Strays, false), (Parent::Waits, true), (Parent::Blocks, true)];
+    let rows = [(Parent::Fails, false), (Parent::Waits, true), (Parent::Blocks, true)];
+    let rows = rows.into_iter().chain((0..STRAYS.len()).map(|index| (Parent::Strays(index), false)));
     let ends = rows.map(async |(request, cancels)| (run(request, cancels).await, cancels));
     for (end, cancels) in futures::future::join_all(ends).await {
         assert_eq!(end.outcome, if cancels { WorkerOutcome::Cancelled } else { WorkerOutcome::Failed });
@@ -124,15 +133,48 @@ async fn the_guard_enforces_the_lease_of_a_stopped_worker() {
     *context.shared.expiry.lock() = clock.now() + Duration::from_secs(30);
     let executor = Executor::start(Arc::new(clock.clone()), Box::new(|_| {})).unwrap();
     let children = Children::new(&context.scope, executor, context.shared.clone());
-    let mut command = children.command(&context.scope, "sh".as_ref()).unwrap();
-    command.args(["-c", "timeout 100 sh -c 'echo; exec sleep 100'; sleep 100"]).stdout(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    lines.next_line().await.unwrap();
+    let mut outputs = Vec::new();
+    for script in STRAYS {
+        outputs.push(started(children.command(&context.scope, "sh".as_ref()).unwrap(), script).await);
+    }
     clock.advance(Duration::from_secs(30));
-    // The pipe closes when the group and its stray are gone.
-    let end = tokio::time::timeout(Duration::from_secs(30), lines.next_line()).await.unwrap();
+    for output in outputs {
+        assert_closes(output).await;
+    }
+}
+
+/// Starts a script, and returns its output after the first line.
+async fn started(mut shell: Command, script: &str) -> Lines<BufReader<ChildStdout>> {
+    let mut child = shell.args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    lines.next_line().await.unwrap().unwrap();
+    lines
+}
+
+/// Waits until all processes that could write to the output are gone.
+async fn assert_closes(mut output: Lines<BufReader<ChildStdout>>) {
+    let end = tokio::time::timeout(Duration::from_secs(30), output.next_line()).await.unwrap();
     assert_eq!(end.unwrap(), None);
+}
+
+#[tokio::test]
+async fn strays_end_with_a_killed_worker_and_other_processes_do_not() {
+    const IS_WORKER: &str = "TEST_IS_WORKER";
+    let context = Context::for_test();
+    if std::env::var_os(IS_WORKER).is_some() {
+        let mut outputs = Vec::new();
+        for script in STRAYS {
+            // Each process inherits this one's standard error.
+            outputs.push(started(context.command("sh").unwrap(), script).await);
+        }
+        nix::sys::signal::raise(nix::sys::signal::Signal::SIGKILL).unwrap();
+    }
+    let mut other = context.command("sleep").unwrap().arg("100").spawn().unwrap();
+    let mut worker = Command::new(std::env::current_exe().unwrap());
+    worker.args(["--exact", std::thread::current().name().unwrap()]).env(IS_WORKER, "1");
+    let output = tokio::time::timeout(Duration::from_secs(30), worker.output()).await.unwrap().unwrap();
+    assert_eq!(output.status.code(), None, "{output:?}");
+    assert_eq!(other.try_wait().unwrap(), None);
 }
 
 #[tokio::test]

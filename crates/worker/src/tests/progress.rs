@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::{Exchange, Leader, start};
 use crate::{Context, Failure, Kind};
 
-/// One for each test, because they can share a process.
+/// The start signals of the handlers. Each test has its own, because tests can share a process.
 static BEGIN: [Notify; 2] = [const { Notify::const_new() }; 2];
 
 /// Reports progress continuously from the notification of its entry in `BEGIN` until its cancellation.
