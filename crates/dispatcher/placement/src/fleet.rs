@@ -8,7 +8,7 @@ pub(crate) mod revocation;
 pub(crate) mod runner;
 mod selection;
 mod size;
-mod suspects;
+pub(crate) mod suspects;
 mod versions;
 pub(crate) mod workers;
 
@@ -72,8 +72,7 @@ pub struct Fleet {
     kinds: BTreeMap<String, Kind>,
     /// Running attempts per node of tasks that are to be spread over the nodes, by their spread key (`--spread`).
     spread: BTreeMap<String, BTreeMap<NodeId, u32>>,
-    /// The single-process workers that run suspects.
-    suspects: BTreeMap<NodeId, suspects::Running>,
+    suspects: suspects::Suspects,
     /// Nodes that may have attempts waiting to be sent.
     outbox_due: BTreeSet<NodeId>,
     /// Nodes with pending queries.
@@ -546,7 +545,7 @@ mod tests {
             versions: Default::default(),
             accepts_older: false,
             is_decision: false,
-            avoids_suspects: false,
+            avoids: crate::Avoids::Nothing,
             has_references: false,
         };
         let mut placed = Vec::new();

@@ -38,7 +38,7 @@ use self::overtaking::{Overtaking, Priorities};
 use self::parked::ParkedClasses;
 use self::ranked::{Front, Ranked};
 
-pub(crate) use self::need::{ANY, Label, Need, Place, worker_label};
+pub(crate) use self::need::{ANY, Avoids, Label, Need, Place, worker_label};
 pub(crate) use self::parked::Parked;
 
 /// The prefix of the keys under which tasks wait for space in the log. No lock has a control character.

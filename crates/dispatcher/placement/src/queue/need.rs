@@ -17,6 +17,17 @@ pub(crate) fn worker_label(kind: &str) -> Label {
     ("\u{1}worker".to_owned(), kind.to_owned())
 }
 
+/// The single-process workers on which a task does not start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Avoids {
+    /// The task is not a suspect.
+    Nothing,
+    /// Those on which another suspect is on trial.
+    Trials,
+    /// Those that run any other suspect.
+    Suspects,
+}
+
 /// A task's requirements for its node. Tasks with equal requirements wait in the queue as one class.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Need {
@@ -40,8 +51,8 @@ pub struct Need {
     pub accepts_older: bool,
     /// Whether the task is the decision of a workflow, for which a worker may have separate slots.
     pub is_decision: bool,
-    /// Whether the task may have crashed a worker, and must not share a process with another such task.
-    pub avoids_suspects: bool,
+    /// The workers that the task avoids because it may have crashed one.
+    pub avoids: Avoids,
     /// Whether the start contains references to large values, so that the worker has to transfer them. It
     /// must remain the last field, so that needs which differ only in it are adjacent.
     pub has_references: bool,
@@ -61,7 +72,7 @@ impl Need {
             versions: BTreeMap::new(),
             accepts_older: false,
             is_decision: false,
-            avoids_suspects: false,
+            avoids: Avoids::Nothing,
             has_references: false,
         }
     }
@@ -99,7 +110,7 @@ impl Need {
             versions,
             accepts_older,
             is_decision: proto::workflow::is_decision(spec),
-            avoids_suspects: false,
+            avoids: Avoids::Nothing,
             has_references: proto::value::of_payload(spec, &spec.payload).is_some(),
         }
     }

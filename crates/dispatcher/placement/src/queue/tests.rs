@@ -36,7 +36,7 @@ fn need(kind: &str) -> Need {
         versions: Default::default(),
         accepts_older: false,
         is_decision: false,
-        avoids_suspects: false,
+        avoids: crate::Avoids::Nothing,
         has_references: false,
     }
 }

@@ -24,7 +24,7 @@ use crate::values::starts::need_of;
 /// Number of steps after which an assignment pass yields, so that other requests are not delayed.
 const STEPS_MAX: usize = 4_096;
 
-/// What a task that waits for no lock, limit or rate does with its turn.
+/// The action for a task that has its turn and waits for no lock, limit or rate.
 enum Action {
     /// Reserves a node until it has enough free slots.
     Reserve(NodeId),
@@ -305,12 +305,11 @@ impl Engine {
         if let Some(task) = task {
             self.fleet.began(&task.spec.kind, task.spread(), &node);
         }
-        let suspicion = task.filter(|task| task.shares_process).and_then(|task| task.suspicion.as_deref());
-        if let Some(suspicion) = suspicion {
-            let holds_worker = suspicion.is_prime && suspicion.separate_until_ms.is_some();
-            self.fleet.suspect_began(&node, holds_worker, now.at);
+        let trial = task.and_then(|task| crate::suspects::trial(now, task, attempt));
+        if let Some(trial) = trial {
+            self.fleet.suspect_began(&node, trial, now.at);
         }
-        let is_suspect = suspicion.is_some();
+        let is_suspect = trial.is_some();
         let keys = self.start_conditions.acquire(&self.db, &self.jobs, id);
         let open = Open {
             node,

@@ -222,7 +222,7 @@ impl Engine {
             }
         }
         if open.is_suspect {
-            self.fleet.suspect_ended(&open.node, now.at);
+            self.fleet.suspect_ended(&open.node, attempt.task, now.at);
         }
         self.hook_closed(now, attempt, &open.node);
         let freed = Occupancy { slots: open.slots, decisions: open.is_decision.into() };
@@ -242,7 +242,12 @@ impl Engine {
             self.never_started(now, attempt, &reason);
         } else if let Some(verdict) = self.suspects.judge(now, attempt, &self.db, &self.attempts) {
             self.db.change(attempt.task, |task| task.suspicion = Some(Box::new(verdict.suspicion)));
-            let is_culprit = verdict.budget == Budget::Counts && verdict.suspicion.is_prime;
+            let is_culprit = verdict.budget == Budget::Counts && verdict.suspicion.is_accused;
+            if is_culprit {
+                for (id, suspicion) in self.suspects.bystanders(attempt.task, &self.db) {
+                    self.db.change(id, |task| task.suspicion = Some(Box::new(suspicion)));
+                }
+            }
             let reason = reason + if is_culprit { "; this task is the likely cause of a crash" } else { "" };
             self.finish_attempt(now, attempt, AttemptEnd::Lost { reason }, verdict.budget);
         } else {

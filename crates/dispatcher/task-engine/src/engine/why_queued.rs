@@ -171,8 +171,8 @@ impl Engine {
             return Explanation::without_hint("the task is about to be assigned");
         }
         if free().next().is_some() {
-            let reason = if need.avoids_suspects {
-                "the task was lost with a worker that it may have crashed, and each worker runs one such \
+            let reason = if need.avoids != placement::Avoids::Nothing {
+                "the task was lost with a worker that it may have crashed, and each worker tries one such \
                  task at a time"
             } else {
                 "the workers with free slots have just started a task that may crash them"

@@ -83,6 +83,7 @@ impl Engine {
         let admission =
             self.workers.check_request(sync, &self.attempts, || self.require(Feature::Workers))?;
         let id = &sync.id.clone();
+        let is_new = matches!(admission, Admission::New { .. });
         if let Admission::New { slots_used } = admission {
             let decisions = self.attempts.decisions_on(&id.name, id.incarnation);
             if !self.fleet.add_worker(&id.name, id.incarnation, Occupancy { slots: slots_used, decisions }) {
@@ -102,6 +103,9 @@ impl Engine {
             until,
         } = accepted;
         self.suspects.responded(&id.name);
+        if self.workers.get(&id.name).is_some_and(|worker| worker.is_single_process) {
+            self.fleet.single_process_heard(&id.name, is_new, now.at);
+        }
         let withdrawals = self.fences.renew_lease(now, id);
         self.write_withdrawals(now, &id.name, withdrawals);
         self.fleet.offer_worker(&id.name, now.at, capacity);
@@ -187,20 +191,21 @@ impl Engine {
         Some(closed)
     }
 
-    /// Marks silent workers as absent, and removes those whose leases have expired. Ends the separation of
-    /// the suspects of lost workers when it is due.
+    /// Marks silent workers as absent, and removes those whose leases have expired. Ends the trials and
+    /// reservations of suspects when they are due.
     pub(super) fn expire_sessions(&mut self, now: Now) {
         for id in self.suspects.expire(now, &self.db, &self.attempts) {
             let place = self.db.get(id).map(|task| self.place(task));
-            self.db.change(id, |task| task.suspicion.iter_mut().for_each(|it| it.separate_until_ms = None));
-            // The task's requirements have changed.
+            self.db.change(id, |task| task.suspicion.iter_mut().for_each(|it| it.reserved_until_ms = None));
+            // The task's requirements may have changed.
             if place.and_then(|place| self.queue.remove(place)).is_some() {
                 self.enqueue(now, id);
             }
         }
-        for key in self.suspects.free_locks(&self.db) {
+        for key in self.suspects.free_locks(&self.db, self.fleet.has_trials()) {
             self.recheck_lock(&key);
         }
+        self.fleet.expire_trials(now.at);
         // Silence during this leader's own outage is no evidence of a failure.
         let knows_workers = self.workers.are_all_known(self.fences.serving_for(now));
         self.fleet.set_knows_workers(knows_workers);

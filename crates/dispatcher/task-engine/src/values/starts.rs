@@ -4,16 +4,12 @@ use placement::Need;
 use task_store::{Database, Task};
 
 use crate::dependencies::failed_task_of;
-use crate::suspects::separate_until_ms;
+use crate::suspects::avoids;
 
 /// Returns the requirements of a stored task. Unlike [`Need::of`], they also cover its inputs, its
 /// history and its crashes.
 pub fn need_of(db: &Database, task: &Task) -> Need {
-    Need {
-        avoids_suspects: separate_until_ms(task).is_some(),
-        has_references: has_references(db, task),
-        ..Need::of(&task.spec)
-    }
+    Need { avoids: avoids(task), has_references: has_references(db, task), ..Need::of(&task.spec) }
 }
 
 /// Returns true if a start of the task would contain a reference now. For a decision, it also returns true if

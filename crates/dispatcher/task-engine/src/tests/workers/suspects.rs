@@ -1,12 +1,10 @@
 //! Crashes of single-process workers.
 
-use std::collections::BTreeMap;
+mod simulation;
 
 use proto::TaskId;
 use proto::level::Feature;
 use proto::task::{Limit, LostPolicy, TaskSpec, TaskState};
-use proto::worker::WorkerOutcome;
-use task_store::Task;
 
 use super::Leader;
 use crate::Unmet;
@@ -65,7 +63,7 @@ fn only_the_crashing_task_uses_up_retries_although_new_tasks_keep_arriving() {
         assert!(crash(&mut leader).contains(&poison));
         crashes += 1;
     }
-    assert_eq!(crashes, 6, "one makes it a suspect, one the prime suspect, and four use up its retries");
+    assert_eq!(crashes, 6, "one makes it a suspect, one accuses it, and four use up its retries");
     assert!(healthy.iter().all(|id| lost(&leader, *id) == 0 && leader.state(*id) == TaskState::Queued));
 
     let error = leader.result(poison).error.unwrap().message;
@@ -121,27 +119,35 @@ fn a_suspect_keeps_its_retries_when_new_tasks_crash_its_worker() {
 }
 
 #[test]
-fn outages_neither_serialize_tasks_for_long_nor_give_unlimited_retries() {
+fn a_restarted_worker_stays_free_for_the_prime_suspect() {
     let mut leader = leader();
-    let tasks = submit::<8>(&mut leader);
-    for (outage, separation_minutes) in (1_u32..).zip([5, 20, 80, 80, 80]) {
-        assert_eq!(crash(&mut leader), tasks);
-        assert_eq!(tasks.map(|id| lost(&leader, id)), [outage.saturating_sub(4); 8]);
-        // The separations end at eighths of that time.
-        leader.ms += separation_minutes * MINUTE_MS * 7 / 16;
-        leader.fail_over();
-        leader.pass(100);
-        let mut probe = worker(&leader);
-        let started = leader.starts(&mut probe);
-        assert!((3..=4).contains(&started.len()), "{started:?}");
-        for attempt in started {
-            probe.end(attempt, WorkerOutcome::Declined);
-        }
-        probe.request.leaving = true;
-        leader.sync(&mut probe);
-        leader.ms += separation_minutes * MINUTE_MS * 9 / 16;
-        leader.pass(100);
-    }
+    let [prime, _] = submit(&mut leader);
+    crash(&mut leader);
+    let mut crashing = worker(&leader);
+    assert_eq!(starts(&mut leader, &mut crashing), [prime]);
+    leader.pass(100);
+    let mut restarted = worker(&leader);
+    let started = (0..FENCE_MS / 1_000 + 2).flat_map(|_| {
+        leader.pass(1_000);
+        starts(&mut leader, &mut restarted)
+    });
+    assert_eq!(started.collect::<Vec<_>>(), [prime]);
+}
+
+#[test]
+fn an_additional_worker_takes_a_suspect_once_the_others_have_responded() {
+    let mut leader = leader();
+    let [first, second] = submit(&mut leader);
+    crash(&mut leader);
+    let mut one = worker(&leader);
+    assert_eq!(starts(&mut leader, &mut one), [first]);
+    leader.pass(100);
+    let mut two = worker(&leader);
+    assert_eq!(starts(&mut leader, &mut two), []);
+    leader.pass(100);
+    leader.sync(&mut one);
+    leader.pass(100);
+    assert_eq!(starts(&mut leader, &mut two), [second]);
 }
 
 #[test]
@@ -195,60 +201,5 @@ fn a_waiting_suspect_is_not_overtaken_by_a_task_that_shares_its_lock() {
         }
         leader.pass(100);
         assert_eq!(starts(&mut leader, &mut worker), [second]);
-    }
-}
-
-/// The behavior of each attempt of a task.
-#[derive(Clone, Copy, Debug)]
-struct Handler {
-    seconds: u64,
-    crashes: bool,
-}
-
-/// Runs the tasks on one worker, which restarts after each crash, and returns their final records.
-fn run_to_end(leader: &mut Leader, handlers: &BTreeMap<TaskId, Handler>) -> BTreeMap<TaskId, Task> {
-    let mut finished = BTreeMap::new();
-    let mut process = worker(leader);
-    let mut ends_ms = BTreeMap::new();
-    while finished.len() < handlers.len() {
-        assert!(leader.ms < 24 * 60 * MINUTE_MS, "the tasks make no progress");
-        process.request.slots = 32;
-        let started = starts(leader, &mut process).into_iter();
-        ends_ms.extend(started.map(|id| (id, leader.ms + handlers[&id].seconds * 1_000)));
-        leader.ms += 1_900;
-        leader.pass(100);
-        for task in handlers.keys().filter_map(|id| leader.core.db().get(*id)) {
-            if task.state().is_final() {
-                finished.entry(task.id()).or_insert_with(|| task.clone());
-            }
-        }
-        let ended: Vec<_> = ends_ms.extract_if(.., |_, ms| *ms <= leader.ms).map(|(id, _)| id).collect();
-        if ended.iter().any(|id| handlers[id].crashes) {
-            process = worker(leader);
-            ends_ms.clear();
-        } else {
-            ended.into_iter().for_each(|id| finish(&mut process, id));
-        }
-    }
-    finished
-}
-
-#[test]
-fn healthy_tasks_keep_their_retries_however_long_they_run() {
-    // The columns are the number of healthy tasks, their duration, and the times to a crash, in seconds.
-    for row @ (count, seconds, crashes) in
-        [(31, 3_600, &[0][..]), (30, 600, &[0, 20]), (31, 3_600, &[20]), (1, 1_800, &[600])]
-    {
-        let mut leader = leader();
-        let mut all = vec![Handler { seconds, crashes: false }; count];
-        for seconds in crashes {
-            all.insert(count / 2, Handler { seconds: *seconds, crashes: true });
-        }
-        let handlers: BTreeMap<_, _> = all.into_iter().map(|it| (leader.submit(task(&[])), it)).collect();
-        for (id, task) in run_to_end(&mut leader, &handlers) {
-            let expected =
-                if handlers[&id].crashes { (TaskState::Dead, 4) } else { (TaskState::Succeeded, 0) };
-            assert_eq!((task.state(), task.lost), expected, "{row:?}");
-        }
     }
 }

@@ -39,9 +39,10 @@ fn stuffed(n: u64) -> Task {
         isolated: true,
         shares_process: true,
         suspicion: Some(Box::new(record::Suspicion {
-            losses: u8::MAX,
+            trial_ms: u64::MAX,
             is_prime: true,
-            separate_until_ms: Some(u64::MAX),
+            is_accused: true,
+            reserved_until_ms: Some(u64::MAX),
         })),
         id: TaskId::from_u128(u128::from(n) << 64),
         revision: u64::MAX / 2,
