@@ -17,8 +17,13 @@ SDK_NAMES = {"python": "Python", "typescript": "TypeScript"}
 READ_WITHIN_S = 170
 # The threads of one load, which suffice for the work that accumulates during consecutive faults.
 THREADS_MAX = 48
-# The workers' caches reach this size within minutes, so that later growth is a leak.
-WORKER_ENVIRONMENT = {"SUITE_EDITION": "0.7", "TASKD_WORKFLOW_CACHE_BYTES": str(8 << 20)}
+WORKER_ENVIRONMENT = {
+    "SUITE_EDITION": "0.7",
+    # The caches reach this size within minutes, so that later growth is a leak.
+    "TASKD_WORKFLOW_CACHE_BYTES": str(8 << 20),
+    # By default, glibc retains freed large values in the arena of each thread, which looks like a leak.
+    "MALLOC_MMAP_THRESHOLD_": str(128 << 10),
+}
 
 
 class Crew:
