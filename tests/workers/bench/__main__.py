@@ -8,6 +8,7 @@ import json
 import math
 import os
 import platform
+import re
 import select
 import signal
 import sys
@@ -16,11 +17,11 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from harness.cluster import single_node
+from harness.cluster import Node, single_node
 from harness.processes import ROOT, Process, find_program, run
 from harness.sdks import CLIENTS
 
-from . import report
+from . import report, steady
 from .memory import pss_mib
 from .redis_server import start_redis
 from .setups import POOL_PROCESSES, SYSTEMS, Setup, celery_setups, pool_setups, setups
@@ -28,6 +29,8 @@ from .setups import POOL_PROCESSES, SYSTEMS, Setup, celery_setups, pool_setups, 
 PARTS = ("threads", "pools", "celery")
 # Each sample takes CPU time from the workers.
 MEMORY_INTERVAL_S = 1.0
+# A busy node archives this many tasks at a time, so a shorter measurement could miss that work.
+ARCHIVE_CYCLE_TASKS = 10_000
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -50,13 +53,21 @@ def parse_arguments() -> argparse.Namespace:
         help="comparisons to run; `pools` compares the process pool with Celery's prefork, and `celery` runs "
         "one Celery application on taskd and on Redis",
     )
-    parser.add_argument("--rounds", type=count, default=5, help="rounds, each on fresh servers")
+    parser.add_argument("--rounds", type=count, default=5, help="rounds, each with new workers")
     parser.add_argument(
         "--concurrency", type=count, default=32, help="concurrent tasks in each worker process"
     )
-    parser.add_argument("--tasks", type=count, default=2000, help="tasks to submit one by one")
     parser.add_argument(
-        "--backlog", type=count, default=12000, help="tasks in taskd's backlog; the slower peers have fewer"
+        "--tasks",
+        type=count,
+        default=2000,
+        help=f"tasks to submit one by one; in `threads`, taskd gets at least {ARCHIVE_CYCLE_TASKS}",
+    )
+    parser.add_argument(
+        "--backlog",
+        type=count,
+        default=12000,
+        help="tasks in taskd's backlog, and from its concurrent submitters; the slower peers have fewer",
     )
     parser.add_argument(
         "--pool-backlog", type=count, default=4000, help="tasks in each backlog of `pools` and `celery`"
@@ -77,6 +88,9 @@ def parse_arguments() -> argparse.Namespace:
 def start_server(
     stack: contextlib.ExitStack, setup: Setup, directory: Path, options: argparse.Namespace
 ) -> int:
+    if setup.is_steady:
+        stack.callback(steady.settle, options.steady_node)
+        return int(options.steady_node.port)
     if setup.system == "taskd":
         # Like the peers, the node retains every result, so that the client can count them.
         node = single_node(options.taskd, directory, {"tasks.retention_count": 1_000_000})
@@ -86,17 +100,34 @@ def start_server(
     return port
 
 
+def environment(setup: Setup, port: int) -> dict[str, str]:
+    return {
+        "BENCH_PORT": str(port),
+        "BENCH_VARIANT": setup.variant,
+        "PYTHONPATH": f"{ROOT / 'tests/workers'}{os.pathsep}{CLIENTS / 'python/src'}",
+        **setup.env,
+    }
+
+
+def start_steady_node(stack: contextlib.ExitStack, setup: Setup, options: argparse.Namespace) -> Node:
+    """All rounds share this node, because its warm-up is long, and a restart would interrupt the purging."""
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.data_dir))).absolute()
+    node = stack.enter_context(contextlib.closing(single_node(options.taskd, directory, {})))
+    with contextlib.ExitStack() as workers:
+        for command in setup.commands():
+            env = environment(setup, node.port)
+            workers.callback(Process(command, directory / "python.log", env=env, group=True).close)
+        steady.fill(node)
+    steady.settle(node)
+    return node
+
+
 @contextlib.contextmanager
 def started(setup: Setup, options: argparse.Namespace, *sizes: int) -> Iterator[tuple[Process, Path]]:
     """Starts the workers on a backlog. Yields the client and the workers' working directory."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.data_dir))).absolute()
-        env = {
-            "BENCH_PORT": str(start_server(stack, setup, directory, options)),
-            "BENCH_VARIANT": setup.variant,
-            "PYTHONPATH": f"{ROOT / 'tests/workers'}{os.pathsep}{CLIENTS / 'python/src'}",
-            **setup.env,
-        }
+        env = environment(setup, start_server(stack, setup, directory, options))
         log, workers = directory / "python.log", directory / "workers"
         workers.mkdir()
         client = Process(
@@ -116,7 +147,8 @@ def read_line(setup: Setup, client: Process) -> bytes:
 
 def measure(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
     backlog = math.ceil(options.backlog * setup.backlog_share)
-    with started(setup, options, backlog, options.tasks, options.samples) as (client, _):
+    tasks = max(options.tasks, ARCHIVE_CYCLE_TASKS) if setup.is_steady else options.tasks
+    with started(setup, options, backlog, tasks, options.samples) as (client, _):
         return dict(json.loads(read_line(setup, client)))
 
 
@@ -156,6 +188,12 @@ def run_rounds(
     return rounds
 
 
+def cpu_model() -> str:
+    # Linux names no model on ARM.
+    model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return model[1] if model else platform.machine()
+
+
 def main() -> None:
     options = parse_arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -163,7 +201,12 @@ def main() -> None:
     load = os.getloadavg()[0]
     sections = []
     if "threads" in options.parts:
-        rounds = run_rounds(setups(options.concurrency), measure, options)
+        candidates = setups(options.concurrency)
+        with contextlib.ExitStack() as stack:
+            if "taskd" in options.only:
+                own = next(setup for setup in candidates if setup.is_steady)
+                options.steady_node = start_steady_node(stack, own, options)
+            rounds = run_rounds(candidates, measure, options)
         sections.append((f"2 processes with {options.concurrency} tasks each", rounds, report.GOALS))
     if "pools" in options.parts:
         # A worker that has to compile its modules uses more memory.
@@ -183,7 +226,7 @@ def main() -> None:
     ]
     versions += [f"{name} {importlib.metadata.version(name)}" for name in SYSTEMS[1:]]
     print(f"\n{', '.join(versions)}, Python {platform.python_version()}")
-    print(f"{os.cpu_count()} CPUs, initial load {load:.1f}")
+    print(f"{os.cpu_count()} CPUs ({cpu_model()}), initial load {load:.1f}")
     for title, rounds, goals in sections:
         if rounds:
             print("", f"{title}:", "", *report.table(rounds), "", *report.goals(rounds, goals), sep="\n")

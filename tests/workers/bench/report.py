@@ -9,6 +9,7 @@ Rounds = Mapping[str, Sequence[Mapping[str, float]]]
 
 COLUMNS = {
     "one_by_one": "One by one (tasks/s)",
+    "concurrent": "32 concurrent submitters (tasks/s)",
     "drain": "Backlog (tasks/s)",
     "workflows": "Workflows/s",
     "p50": "Submit to result, p50 (ms)",
@@ -39,12 +40,20 @@ COLUMNS = {
     "late": "Last token's delay (ms)",
 }
 STYLES = {"p50": ".2f", "p99": ".2f", "ratio": ".1f", "node_ratio": ".1f", "documents": ".1f"}
-RATES = ("one_by_one", "drain", "workflows", "documents")
+RATES = ("one_by_one", "concurrent", "drain", "workflows", "documents")
 
 # The bound on the ratio of taskd to each peer, by figure. None only prints the ratio.
 Goals = Mapping[str, tuple[str, float] | None]
 RELATIONS = {"At least": operator.ge, "At most": operator.le, "Below": operator.lt}
-GOALS: Goals = {"one_by_one": ("At least", 1.5), "drain": ("At least", 5), "p50": ("Below", 1), "p99": None}
+GOALS: Goals = {
+    "one_by_one": ("At least", 1.5),
+    "concurrent": ("At least", 3),
+    "drain": ("At least", 5),
+    "p50": ("Below", 1),
+    "p99": None,
+}
+# The figures whose goal applies to one peer only.
+GOAL_PEERS = {"concurrent": "Dramatiq"}
 POOL_GOALS: Goals = {"drain": ("At least", 3), "memory": ("At most", 1)}
 CELERY_GOALS: Goals = {"one_by_one": None, "drain": ("At least", 3), "p50": None, "p99": ("Below", 1)}
 
@@ -91,10 +100,13 @@ def goals(rounds: Rounds, bounds: Goals) -> list[str]:
             for names in systems.values()
         ]
         verdict = "None"
-        if goal:
+        peer = GOAL_PEERS.get(figure)
+        judged = [each for system, each in zip(systems, ratios, strict=True) if peer in (None, system)]
+        if goal and judged:
             relation, bound = goal
-            is_met = all(RELATIONS[relation](statistics.median(each), bound) for each in ratios)
-            verdict = f"{relation} {bound:g}, {'met' if is_met else '**missed**'}"
+            is_met = all(RELATIONS[relation](statistics.median(each), bound) for each in judged)
+            scope = f" for {peer}" if peer else ""
+            verdict = f"{relation} {bound:g}{scope}, {'met' if is_met else '**missed**'}"
         cells = " | ".join(spread(each, ".2f") for each in ratios)
         lines.append(f"| {COLUMNS[figure]} | {cells} | {verdict} |")
     return lines

@@ -22,6 +22,8 @@ class Setup:
     env: Mapping[str, str] = field(default_factory=dict)
     # The module in `bench.systems`, unless it is the system's own.
     application: str | None = None
+    # True if taskd's node has default settings, and is measured while it archives and purges tasks.
+    is_steady: bool = False
 
     @property
     def name(self) -> str:
@@ -74,8 +76,8 @@ def setups(concurrency: int) -> list[Setup]:
         return {"dramatiq_worker_timeout": str(ms), "dramatiq_queue_prefetch": "256"}
 
     return [
-        Setup("taskd", "threads", [taskd]),
-        Setup("taskd", "async", [taskd]),
+        Setup("taskd", "threads", [taskd], is_steady=True),
+        Setup("taskd", "async", [taskd], is_steady=True),
         Setup("Celery", "threads", [f"{CELERY} --pool threads -c {concurrency} -n w{n}" for n in (1, 2)]),
         Setup("Dramatiq", "2 ms polls", [dramatiq], polling(2)),
         Setup("Dramatiq", "20 ms polls", [dramatiq], polling(20)),

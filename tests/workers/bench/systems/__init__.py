@@ -2,6 +2,9 @@
 
 - `async submit(number)` returns a handle when the task is stored.
 - `submit_many(count)`, which is optional, fills the backlog faster. Its time is not measured.
+- `send(number)`, which is optional, is the call of each concurrent submitter. Threads call a blocking
+  function, and asyncio tasks an async one.
+- `check_steady_state()`, which is optional, raises an exception if the server was not in its steady state.
 - `async result(handle)` waits for the result.
 - `stored()` returns the number of stored results.
 

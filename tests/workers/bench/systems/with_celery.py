@@ -13,6 +13,8 @@ app.conf.update(
     worker_prefetch_multiplier=4 if VARIANT == "prefork" else 128,
     worker_disable_rate_limits=True,
     worker_enable_remote_control=False,
+    # Each concurrent submitter gets a connection. The default is 10.
+    broker_pool_limit=32,
     broker_connection_retry_on_startup=True,
 )
 
@@ -20,6 +22,9 @@ app.conf.update(
 @app.task(name="increment")
 def increment(number: int) -> int:
     return number + 1
+
+
+send = increment.delay
 
 
 async def submit(number: int) -> AsyncResult:

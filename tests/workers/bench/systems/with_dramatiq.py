@@ -17,6 +17,9 @@ def increment(number: int) -> int:
     return number + 1
 
 
+send = increment.send
+
+
 async def submit(number: int) -> dramatiq.Message:
     return increment.send(number)
 

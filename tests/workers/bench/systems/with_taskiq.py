@@ -17,6 +17,9 @@ async def increment(number: int) -> int:
     return number + 1
 
 
+send = increment.kiq
+
+
 async def submit(number: int) -> AsyncTaskiqTask[int]:
     return await increment.kiq(number)
 
