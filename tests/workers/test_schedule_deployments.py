@@ -9,6 +9,7 @@ import pytest
 from harness.cluster import single_node
 from harness.marks import read_marks
 from harness.processes import ROOT, poll
+from harness.proxy import Proxy
 from harness.sdks import SDKS, Project, unpack
 
 QUEUES = ("mail", "reports")
@@ -21,6 +22,7 @@ class Shop:
         self.node = node
         self.project = project
         self.edition = edition
+        self.url = node.url
 
     def start(self, release, queues=QUEUES, cron=EVERY_SECOND):
         workers = [self._worker(release, queue, cron) for queue in queues]
@@ -59,7 +61,7 @@ class Shop:
     def _worker(self, release, queue, cron):
         flags = ("--queue", queue, "--processes", "1")
         env = {"SUITE_RELEASE": release, "SUITE_EDITION": self.edition, "SUITE_CRON": cron}
-        return self.project.worker(self.sdk, "shop", self.node.url, *flags, module="digests", env=env)
+        return self.project.worker(self.sdk, "shop", self.url, *flags, module="digests", env=env)
 
 
 def names(release):
@@ -111,6 +113,27 @@ def test_each_task_runs_once_per_tick_unless_both_versions_are_connected(shop):
         twice = [tick for tick in ticks if runs[tick] > 1]
         assert max(runs.values()) == 2
         assert [tick for tick in twice if not both_from <= tick <= both_until] == []
+
+
+def test_a_reload_that_renames_a_schedule_repeats_no_tick(shop, stack):
+    proxy = stack.enter_context(contextlib.closing(Proxy(shop.node.port)))
+    shop.url = proxy.url
+    (worker,) = shop.start("weekly", QUEUES[:1])
+    shop.run_ticks(6, QUEUES[:1])
+
+    # The requests with the new declaration are slower than those that apply the schedules.
+    proxy.delay = lambda data: 2.0 * (b"entry_point" in data and b"shop-mail-weekly-2" in data)
+    for source in shop.project.directory.glob("digests.*"):
+        text = source.read_text().replace("RELEASE']}", "RELEASE']}-2").replace("RELEASE}", "RELEASE}-2")
+        source.write_text(text)
+    worker.process.signal(signal.SIGHUP)
+    poll("the rename", lambda: shop.active() == names("weekly-2"))
+    proxy.delay = lambda _: 0
+    last = shop.run_ticks(2, QUEUES[:1])
+
+    ticks = range(min(shop.runs("mail")), last + 1)
+    poll("every tick", lambda: shop.runs("mail").keys() >= set(ticks))
+    assert set(shop.runs("mail").values()) == {1}
 
 
 def test_the_remaining_workers_restore_their_schedules_after_a_canary(shop):

@@ -34,6 +34,8 @@ class Proxy:
         self.body_bytes_max = math.inf
         # Changes the body of each response. None replaces the response with status 504.
         self.rewrite: Callable[[bytes], bytes | None] = lambda body: body
+        # Returns the time for which a part of a request is held back, in seconds.
+        self.delay: Callable[[bytes], float] = lambda _: 0
         self._upstream_port = upstream_port
         self._drop = drop
         self._silent_until = 0.0
@@ -80,6 +82,8 @@ class Proxy:
     ) -> None:
         while data := await reader.read(1 << 16):
             await self._reachable()
+            if seconds := self.delay(data):
+                await asyncio.sleep(seconds)
             if (length := CONTENT_LENGTH.search(data)) and int(length[1]) > self.body_bytes_max:
                 client.write(TOO_LARGE)
                 # Closing the connection with unread data would reset it.

@@ -2,11 +2,11 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 
 import * as sql from "../outbox/sql.js";
 import { backoffMs } from "../time.js";
 import { level, log } from "./log.js";
+import { scriptPath } from "./release.js";
 import type { WorkerOptions } from "./supervisor.js";
 
 const RESTART_MS_MIN = sql.number("restart_min_ms");
@@ -28,7 +28,7 @@ export async function superviseRelay(
   onProblem: OnProblem,
 ): Promise<void> {
   const { execArgv, target, name, devUrl = "" } = options;
-  const script = fileURLToPath(new URL("./relay-child.js", import.meta.url));
+  const script = scriptPath("relay-child.js");
   for (let failures = 1; !signal.aborted; failures++) {
     const started = performance.now();
     const child = spawn(process.execPath, [...execArgv, script, target, name, level(), devUrl], {

@@ -75,8 +75,6 @@ export interface Connections {
 export class Session implements PoolListener {
   /** Resolves when the worker has left the cluster. Rejects if the cluster rejects the worker before it has ever accepted it. */
   readonly finished: Promise<void>;
-  /** Resolves when the cluster first accepts the worker. */
-  readonly connected: Promise<void>;
   /** Called when the last worker of another version of the app has gone. */
   onSoleVersion: () => void = () => undefined;
   readonly #connection: Connection;
@@ -90,7 +88,8 @@ export class Session implements PoolListener {
   readonly #sender: OutputSender;
   readonly #lease: Lease;
   #settle: (error?: Error) => void = () => undefined;
-  #onConnected: () => void = () => undefined;
+  /** Called when the cluster has accepted the current identity. */
+  #onIdentified: (() => void) | undefined;
   #seq = 0;
   #phase: "waiting" | "requesting" | "lingering" | "pausing" | "closed" = "pausing";
   #timer: NodeJS.Timeout | undefined;
@@ -123,7 +122,6 @@ export class Session implements PoolListener {
     this.finished = new Promise(
       (resolve, reject) => (this.#settle = (error) => (error ? reject(error) : resolve())),
     );
-    this.connected = new Promise((resolve) => (this.#onConnected = resolve));
     pool.listener = this;
     void this.#sync();
   }
@@ -178,6 +176,11 @@ export class Session implements PoolListener {
     this.#kinds = new Set(identity.kinds);
     this.#problems = [];
     this.#interrupt();
+  }
+
+  /** Resolves when the cluster next accepts a request with the current identity. Only the latest call resolves. */
+  identified(): Promise<void> {
+    return new Promise((resolve) => (this.#onIdentified = resolve));
   }
 
   /** Adds a message that `taskd cluster status` prints while this worker is connected. */
@@ -268,6 +271,7 @@ export class Session implements PoolListener {
     const seq = ++this.#seq;
     const statement = this.#ledger.statement();
     const leaving = this.#isLeaving;
+    const identity = this.#identity;
     // A short lease must leave time for a failed request and its retry.
     const leaseMs = this.#leaseMs ?? Infinity;
     const isConnected = this.#leaseMs !== undefined && this.#failures === 0;
@@ -297,7 +301,7 @@ export class Session implements PoolListener {
       references: this.#pool.hasTransfers,
       versions: this.#offeredVersions,
     });
-    const body = `{${this.#identity},"ends":[${ends.map(([, json]) => json).join(",")}],${fields.slice(1)}`;
+    const body = `{${identity},"ends":[${ends.map(([, json]) => json).join(",")}],${fields.slice(1)}`;
     const sentAt = leaseClockMs();
     // Without running attempts to protect, a slow leader gets the full time.
     const timeoutMs = Math.min(RESPONSE_TIMEOUT_MS, this.#ledger.running > 0 ? leaseMs / 3 : Infinity);
@@ -323,6 +327,7 @@ export class Session implements PoolListener {
       return this.#retry(new RequestError("the response to a sync is not from a taskd node", 502));
 
     const isComplete = this.#apply(response, statement, sentAt);
+    if (identity === this.#identity) this.#onIdentified?.();
     const endsDue = response.starts.length > 0 ? BATCH_ENDS : 1;
     const lingerMs = this.#ledger.running < this.#offer().slots ? LINGER_MS : BUSY_LINGER_MS;
     const isEarly = waits && ends.length === 0 && leaseClockMs() - sentAt < waitMs / 10;
@@ -338,7 +343,6 @@ export class Session implements PoolListener {
   /** Returns false if the response did not acknowledge all ends (rule 4). */
   #apply(response: SyncResponse, statement: Statement, sentAt: number): boolean {
     if (this.#leaseMs === undefined || this.#loggedError) log("info", `connected as ${response.worker}`);
-    this.#onConnected();
     if (this.#hasOtherVersion && response.other_version === false && !this.#isLeaving) this.onSoleVersion();
     this.#hasOtherVersion = response.other_version ?? this.#hasOtherVersion;
     if (this.#failures > 0) this.#uploads.retryNow();

@@ -1,9 +1,9 @@
 // Creates the operating system's process for a `HandlerProcess`.
 
 import { type ChildProcess, spawn } from "node:child_process";
-import { fileURLToPath } from "node:url";
 
 import { UPLOADS } from "./messages.js";
+import { scriptPath } from "./release.js";
 
 export interface ProcessOptions {
   /** `FILE` or `FILE:EXPORT`. */
@@ -26,7 +26,7 @@ export function spawnHandler({
   memoryBytesMax,
   devUrl = "",
 }: ProcessOptions): ChildProcess {
-  const script = fileURLToPath(new URL("./child.js", import.meta.url));
+  const script = scriptPath("child.js");
   // `detached` creates a process group, which lets one signal reach the subprocesses of handlers.
   return spawn(process.execPath, [...execArgv, script, target, devUrl, String(memoryBytesMax), UPLOADS], {
     detached: true,

@@ -13,6 +13,7 @@ import { log } from "./log.js";
 import { Pool } from "./pool.js";
 import type { PoolOptions } from "./processes.js";
 import { superviseRelay } from "./relaying.js";
+import { Release } from "./release.js";
 import { type Identity, Session } from "./session.js";
 import { Sources } from "./sources.js";
 
@@ -45,6 +46,8 @@ export async function supervise(options: WorkerOptions, signals: Signals): Promi
   if (problem) log("warning", problem);
   // A file that changes while the app is loading must cause a reload.
   const sources = options.devUrl ? await Sources.read() : undefined;
+  const release = new Release(options.target, options.execArgv);
+  signals.reloads.addEventListener("reload", () => release.enter());
   const pool = new Pool(options);
   // Shutdown hooks can use the time that the tasks have left of the shutdown timeout.
   const overdue = new AbortController();
@@ -132,21 +135,21 @@ async function serve(
   const connection = new Connection(settings);
   const apply = async ({ schedules }: Description, signal: AbortSignal): Promise<void> => {
     // Until the leader has the worker's declaration, a renamed schedule would run beside its predecessor.
-    await Promise.race([session.connected, new Promise<void>((resolve) => onAbort(signal, resolve))]);
+    await Promise.race([session.identified(), new Promise<void>((resolve) => onAbort(signal, resolve))]);
     await declare(connection, schedules, signal, onProblem);
   };
   let declared = apply(description, done.signal);
   let current = description;
   const applyAgain = (next: Description): void => {
+    try {
+      session.identify(identityOf(next));
+    } catch (error) {
+      return onProblem(messageOf(error));
+    }
     current = next;
     done.abort();
     done = new AbortController();
     declared = apply(next, done.signal);
-    try {
-      session.identify(identityOf(next));
-    } catch (error) {
-      onProblem(messageOf(error));
-    }
   };
   // The other version, such as a canary, may have replaced the schedules.
   session.onSoleVersion = () => applyAgain(current);

@@ -120,6 +120,11 @@ class Session:
         confirmed = self._seq == 0 or (self._confirmed is not None and self._confirmed[1])
         return self.leaving and confirmed and not self.held and not self.ends
 
+    @property
+    def is_declared(self) -> bool:
+        """True if the latest response belongs to a request with the app's current declaration."""
+        return self._confirmed is not None and self._confirmed[-1] == self._identity.get("app")
+
     def extension(self, tolerance: float) -> float:
         """Returns the time that a disconnect tolerance adds to `kill_at` and `lease_end`."""
         # The leader does not add the tolerance to a lease that failsafe promises have renewed.

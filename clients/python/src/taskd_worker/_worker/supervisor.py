@@ -31,6 +31,7 @@ from .placement import Placement
 from .pool import Pool
 from .process import Process, Role, describe_exit
 from .relay_process import RelayProcess
+from .release import Release
 from .schedules import Schedules
 from .session import LABELS_MAX, Session
 from .tails import Tails
@@ -76,6 +77,7 @@ class Supervisor:
         self._config = config
         self._node = node
         self._started_at = time.time()
+        self._release = Release()
         self._selector = selectors.DefaultSelector()
         self._session = Session(config.name, config.labels)
         child = {**config.child, "has_uploads": True, "has_output": True}
@@ -211,6 +213,7 @@ class Supervisor:
 
     def _reload(self) -> None:
         log.info("reloading the app; running tasks finish in their old processes")
+        self._release.enter()
         self._pool.reload()
         self._is_relay_outdated = True
 
@@ -298,7 +301,7 @@ class Supervisor:
             if self._link is None:
                 self._connect(self._settings())
             elif self._schedules and self._schedules.declared != description["schedules"]:
-                self._apply_schedules()
+                self._abandon_schedules()
 
     def _connect(self, settings: Settings) -> None:
         endpoints = settings.endpoints()
@@ -308,11 +311,11 @@ class Supervisor:
         )
         self._uploader.connect(settings)
 
-    def _apply_schedules(self) -> None:
+    def _abandon_schedules(self) -> None:
+        """Causes the schedules to be applied again after the next response."""
         if self._schedules:
             self._schedules.abandon()
-        app = self._description
-        self._schedules = Schedules(self._settings(), app["schedules"], app["retains_schedules"])
+        self._schedules = None
 
     def _settings(self) -> Settings:
         return Settings(*self._description["settings"], *self._description.get("more_settings", ()))
@@ -356,11 +359,15 @@ class Supervisor:
         self._has_other_version = response.get("other_version", had_other_version)
         if had_other_version and not self._has_other_version and not session.leaving:
             # The other version, such as a canary, may have replaced the schedules.
-            self._apply_schedules()
+            self._abandon_schedules()
+        # Until the leader has the declaration, a renamed schedule would run beside its predecessor.
+        if self._schedules is None and session.is_declared:
+            app = self._description
+            are_retained = app["retains_schedules"] and not session.leaving
+            self._schedules = Schedules(self._settings(), app["schedules"], are_retained)
         if is_first:
             kinds = ", ".join([*session.kinds[:16], *["..."] * (len(session.kinds) > 16)])
             log.info("worker %s is connected to %s and runs %s", response.get("worker"), endpoint.url, kinds)
-            self._apply_schedules()
         elif self._warned:
             log.info("reconnected to %s", endpoint.url)
             self._uploads.retry_now()

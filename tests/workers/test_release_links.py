@@ -1,0 +1,89 @@
+"""Reloads a worker after a deployment has switched the symbolic link `current` to another release."""
+
+import contextlib
+import shutil
+import signal
+import venv
+
+import pytest
+from harness.processes import Process
+from harness.sdks import CLIENTS, NPM_PACKAGE, SDKS
+
+# Each release prints its name, its working directory, and the location of its interpreter or its SDK.
+PYTHON = """
+import os, sys
+from taskd_worker import App
+
+app = App("links", typed=False)
+app.task(name="nothing")(lambda: None)
+print("loaded RELEASE in", os.getcwd(), "with", sys.executable, flush=True)
+"""
+TYPESCRIPT = """
+import { App } from "taskd-worker";
+
+export const app = new App("links");
+app.task("nothing", () => {});
+console.log("loaded RELEASE in", process.cwd(), "with", process.argv[1]);
+"""
+
+
+def deploy(root, release):
+    directory = root / "releases" / release
+    directory.mkdir(parents=True)
+    (directory / "shop.py").write_text(PYTHON.replace("RELEASE", release))
+    (directory / "shop.mjs").write_text(TYPESCRIPT.replace("RELEASE", release))
+    venv.create(directory / ".venv", symlinks=True)
+    package = directory / "node_modules/taskd-worker"
+    shutil.copytree(NPM_PACKAGE / "dist", package / "dist")
+    shutil.copy(NPM_PACKAGE / "package.json", package)
+    switch(root, directory)
+    return directory
+
+
+def switch(root, directory):
+    (root / "next").symlink_to(directory.relative_to(root))
+    (root / "next").replace(root / "current")
+
+
+@pytest.mark.parametrize("sdk", SDKS)
+@pytest.mark.parametrize("source", ["PWD", "command", "entry"])
+def test_a_reload_follows_the_link_to_the_new_release(tmp_path, workflow_node, sdk, source):
+    root = tmp_path.resolve()
+    first, current = deploy(root, "first"), root / "current"
+    # Only `source` names the link. As under systemd, the working directory does not reveal it.
+    env = {"TASKD_URL": workflow_node.url, "PWD": str(current) if source == "PWD" else ""}
+    installation = current if source == "command" else first
+    if sdk == "python":
+        paths = [CLIENTS / "python/src", *[current] * (source == "entry")]
+        env["PYTHONPATH"] = ":".join(map(str, paths))
+        runtime = ".venv/bin/python"
+        command = [installation / runtime, "-m", "taskd_worker", "run", "shop:app"]
+    else:
+        runtime = "node_modules/taskd-worker/dist/worker/child.js"
+        entry = current / "shop.mjs" if source == "entry" else "shop.mjs"
+        command = ["node", installation / "node_modules/taskd-worker/dist/cli.js", "run", entry]
+
+    with contextlib.closing(Process(command, root / "worker.log", cwd=current, env=env)) as worker:
+
+        def reload(expected):
+            start = len(worker.output())
+            worker.signal(signal.SIGHUP)
+            worker.until(expected, lambda: expected in worker.output()[start:])
+
+        def loaded(directory):
+            return f"loaded {directory.name} in {directory} with {directory / runtime}"
+
+        worker.until("the connection", lambda: "connected" in worker.output())
+        assert loaded(first) in worker.output()
+        second = deploy(root, "second")
+        reload(loaded(second))
+
+        switch(root, root / "missing")
+        reload("cannot enter the new release")
+
+        third = deploy(root, "third")
+        shutil.rmtree(first)
+        shutil.rmtree(second)
+        reload(loaded(third))
+        worker.signal(signal.SIGTERM)
+        assert worker.wait() == 0
