@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import date, timedelta
@@ -197,6 +199,19 @@ def test_a_schedule_runs_a_task_with_its_options(dev: Dev, tmp_path: Path) -> No
     with override_settings(TASKS={"default": {**backend, "OPTIONS": {"NAME": "periodic", "URL": dev.url}}}):
         result = tasks.send.get_result(run["id"])
     assert (result.args, result.return_value) == (["ada"], {"to": "ada", "path": "p"})
+
+
+def test_a_worker_declares_only_the_queues_whose_tasks_it_has_imported() -> None:
+    # The leader would otherwise pause the schedules of a Django app that only other workers install.
+    script = (
+        "from taskd_worker._worker import loading\n"
+        "config = dict(target=None, celery=None, django='mailer.settings', backend='default', pool=None)\n"
+        "config['queues'] = ['default']\n"
+        "print(*loading.describe(loading.load(config), config)['declaration']['other_kinds'])\n"
+    )
+    kinds = subprocess.check_output([sys.executable, "-c", script], env=environment(), text=True).split()
+    assert "mailer.bulk" in kinds
+    assert "mailer.unserved" not in kinds
 
 
 def test_invalid_steps_are_rejected() -> None:

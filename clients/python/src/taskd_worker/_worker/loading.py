@@ -140,11 +140,14 @@ def _declaration(app: App, config: dict[str, Any], kinds: list[str]) -> dict[str
         return None
     module, defined = config["target"] or config["celery"], set(app._tasks)
     if config["django"]:
+        from ..django._backend import defined_kinds
         from ..django._compat import tasks
 
         backend = tasks.task_backends[config["backend"]]
         module = f"{config['django']}:{backend.alias}"
-        defined.update(map(backend._kind, backend.queues))
+        # The settings also list the queues of Django apps that only other workers install.
+        queues = set(map(backend._kind, backend.queues))
+        defined = (defined - queues) | (queues & defined_kinds)
     return {
         "name": app.name,
         "entry_point": hashlib.sha256(os.fsencode(module)).hexdigest()[:16],

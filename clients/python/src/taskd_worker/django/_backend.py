@@ -60,6 +60,9 @@ _UNSUPPORTED_TASK_OPTIONS = {"key", "unique", "debounce", "debounce_max", "prior
 
 _NAME_BYTES_MAX = 128
 
+defined_kinds: set[str] = set()
+"""The kinds of the queues for which the imported modules have defined a task."""
+
 _STATUSES = {
     "scheduled": "READY",
     "blocked": "READY",
@@ -92,6 +95,7 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         super().validate_task(task)
         if not KIND.fullmatch(kind := self._kind(task.queue_name)):
             raise InvalidTask(_invalid_kind(kind))
+        defined_kinds.add(kind)
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         transactions = _commit.open_transactions() if self._waits_for_commit() else []
