@@ -6,6 +6,7 @@ import http.client
 import itertools
 import random
 import ssl
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -30,7 +31,7 @@ SILENCE_S = 10
 # as a worker that is killed just before the leader, or a reader that is cut off until the task is purged.
 INCOMPLETE_SHARE_MAX = 0.05
 # Fewer readers are too small a sample.
-READERS_MIN = 60
+READERS_MIN = 120
 
 
 def check_stream(id: str, events: Sequence[Any], written: Written) -> Report:
@@ -122,6 +123,9 @@ class Streams:
             report = Report() if is_workflow else self._read_log(id, sdk, result, chance)
         for reader in readers:
             report += check_stream(id, reader.result(), result.result())
+        if report.counts.get("incomplete streams"):
+            gaps = [event for reader in readers for event in reader.result() if event["type"] == "gap"]
+            sys.stderr.write(f"the readers of task {id} have received {gaps}\n")
         name = f"complete streams {'of steps ' * is_workflow}in {SDK_NAMES[sdk]}"
         return report + Report({name: not report.counts.get("incomplete streams")})
 
