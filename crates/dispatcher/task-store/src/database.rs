@@ -107,6 +107,8 @@ pub struct Database {
     disorder_ms: u64,
     /// Idempotency keys of purged tasks, by the key of their record in the log.
     kept_keys: BTreeMap<u128, Key>,
+    /// Keys of the records in `kept_keys` whose usual key was a task's ID, by that usual key.
+    displaced_keys: BTreeMap<u128, u128>,
     kept_by_end: KeyQueues,
     /// Keys of the records in `kept_keys`, by task ID.
     kept_by_task: KeyMap<u128>,

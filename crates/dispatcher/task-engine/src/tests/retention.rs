@@ -38,6 +38,38 @@ fn a_repeated_submission_returns_the_purged_task_under_every_leader() {
 }
 
 #[test]
+fn a_task_whose_id_is_the_log_key_of_an_idempotency_key_coexists_with_it() {
+    let key = || Some("key".to_owned());
+    let purge_keyed_task = |cluster: &mut Cluster| {
+        cluster.submit(1, &[], key());
+        cluster.finish(id(1), Succeeded);
+        cluster.flood(100);
+        assert_eq!(cluster.shown(1), None);
+    };
+    let mut other = Cluster::new(3, ten());
+    purge_keyed_task(&mut other);
+    let colliding = TaskId::from_u128(other.records("key").next().unwrap().key);
+
+    // The colliding task either remains, or is purged in the same turn as the other.
+    for (warm, remains) in [(false, true), (true, true), (false, false), (true, false)] {
+        let mut cluster = Cluster::new(3, ten());
+        let submission = Submission { id: colliding, spec: TaskSpec::new("noop", Vec::new()) };
+        cluster.core.engine.submit(cluster.now, vec![(submission, None)], &mut { u64::MAX });
+        if !remains {
+            cluster.finish(colliding, Succeeded);
+            cluster.now.wall_ms += 1;
+        }
+        purge_keyed_task(&mut cluster);
+        cluster.fail_over(warm);
+        assert_eq!(cluster.core.db().get(colliding).map(|task| task.state()), remains.then_some(Queued));
+        assert_eq!(cluster.submit(2, &[], key()), Submitted::Existing { id: id(1), state: Succeeded });
+        cluster.pass(30 * DAY);
+        assert_eq!(cluster.records("key").count(), 0);
+        assert_eq!(cluster.log.contains_key(&colliding.as_u128()), remains);
+    }
+}
+
+#[test]
 fn final_states_are_bounded_in_count_bytes_and_age() {
     let mut cluster = Cluster::new(3, Retention { count: 0, state_count: 320, ..ten() });
     let empty = cluster.live_bytes() + 200;

@@ -62,6 +62,7 @@ impl Database {
                     let (id, bytes) = (task.id, body.len() as u64);
                     task.charge.record_bytes = narrow(bytes);
                     if self.take_out(id).is_none() {
+                        self.unload_key(key);
                         self.purged.reused(id);
                         accepted.push((task.order, task.submitted_ms));
                     }
@@ -72,7 +73,8 @@ impl Database {
                     }
                 }
                 Record::Key(kept) => {
-                    self.unload_key(key);
+                    // A standby may not have seen the deletion of a task with this ID.
+                    self.unlearn(key);
                     self.load_key(key, *kept);
                 }
                 Record::FinalStates(states) => {

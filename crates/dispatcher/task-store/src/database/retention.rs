@@ -46,7 +46,7 @@ impl Database {
         if let Some(task) = task.filter(|task| taken(task.finished_ms)) {
             return Some((task.id, task.state()));
         }
-        let kept = self.kept_keys.get(&key_key(key)).filter(|kept| taken(Some(kept.finished_ms)))?;
+        let kept = self.kept_keys.get(&self.log_key_of(key)).filter(|kept| taken(Some(kept.finished_ms)))?;
         Some((kept.task, kept.state))
     }
 
@@ -253,10 +253,22 @@ impl Database {
         Some(task)
     }
 
+    /// Returns the log key under which the idempotency key of a purged task is stored, if it is.
+    pub(super) fn log_key_of(&self, idempotency_key: &str) -> u128 {
+        let usual = key_key(idempotency_key);
+        // Release 0.6 does not find a displaced record, and may have written a newer one.
+        let displaced = self.displaced_keys.get(&usual).filter(|_| !self.kept_keys.contains_key(&usual));
+        displaced.copied().unwrap_or(usual)
+    }
+
     /// Stores the idempotency key of a task that is being purged, so that a repeated submission is still recognized.
     fn keep_key(&mut self, kept: Key) {
-        let key = key_key(&kept.key);
-        self.free_key(key);
+        self.free_key(self.log_key_of(&kept.key));
+        // Submitters choose their IDs, so a task may have the record's usual key.
+        let mut key = key_key(&kept.key);
+        while self.tasks.get(key).is_some() || self.is_reserved(TaskId::from_u128(key)) {
+            key = record::next_key(key);
+        }
         let kept = Key { revision: kept.revision.max(self.revision_first), ..kept };
         self.keys_dirty.insert(key);
         self.load_key(key, kept);
@@ -267,6 +279,10 @@ impl Database {
         self.kept_by_end.of(&kept).insert(kept.account, (kept.finished_ms, key), 1);
         self.kept_by_task.insert(kept.task.as_u128(), key);
         self.kept_bytes += KEY_BYTES + kept.key.len() as u64;
+        let usual = key_key(&kept.key);
+        if key != usual {
+            self.displaced_keys.insert(usual, key);
+        }
         self.kept_keys.insert(key, kept);
     }
 
@@ -276,6 +292,12 @@ impl Database {
         self.kept_by_end.of(&kept).remove(kept.account, (kept.finished_ms, key), 1);
         if self.kept_by_task.get(kept.task.as_u128()) == Some(&key) {
             self.kept_by_task.remove(kept.task.as_u128());
+        }
+        if !self.displaced_keys.is_empty() {
+            let usual = key_key(&kept.key);
+            if self.displaced_keys.get(&usual) == Some(&key) {
+                self.displaced_keys.remove(&usual);
+            }
         }
         self.kept_bytes -= KEY_BYTES + kept.key.len() as u64;
         Some(kept)

@@ -19,7 +19,7 @@ impl Database {
         task.begin_steps();
         self.accepted(task.submitted_ms);
         if let Some(key) = &task.spec.idempotency_key {
-            self.free_key(record::key_key(key));
+            self.free_key(self.log_key_of(key));
         }
         self.record_prerequisites(&task);
         self.dirty.insert(task.id);

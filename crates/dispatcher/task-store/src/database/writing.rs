@@ -86,13 +86,16 @@ impl Database {
                 changes.push(change(key, kept.revision, Some(record::encode_kind(record::KEY, kept))));
             }
         }
+        // A task and an idempotency key can succeed each other under one log key.
         for (key, revision) in self.keys_buried.drain(..) {
-            if !self.kept_keys.contains_key(&key) {
+            if !self.kept_keys.contains_key(&key) && self.tasks.get(key).is_none() {
                 changes.push(change(key, revision, None));
             }
         }
         for (id, revision) in self.buried.drain(..) {
-            changes.push(change(id.as_u128(), revision, None));
+            if !self.kept_keys.contains_key(&id.as_u128()) {
+                changes.push(change(id.as_u128(), revision, None));
+            }
         }
         // A removed schedule may have been added again since.
         for (key, revision) in self.schedules_buried.drain(..) {

@@ -42,6 +42,11 @@ pub(crate) fn key_key(key: &str) -> u128 {
     digest("taskd idempotency key", &[key.as_bytes()])
 }
 
+/// Returns the log key to try for an idempotency key's record if `taken` is in use.
+pub(crate) fn next_key(taken: u128) -> u128 {
+    digest("taskd displaced key", &[&taken.to_be_bytes()])
+}
+
 /// Returns the ID of the alias that represents the idempotency key of a merged submission. Like a unique key, it is scoped to the
 /// owner. `None` if the submission has no idempotency key.
 pub(crate) fn key_alias(spec: &TaskSpec) -> Option<TaskId> {
