@@ -87,6 +87,23 @@ async fn a_killed_daemon_is_restarted_and_its_tasks_go_on() {
     }
 }
 
+/// A downgrade below the cluster's level is rejected in the same way as this mistyped root.
+#[tokio::test]
+async fn a_daemon_that_cannot_join_leaves_adopted_tasks_running() {
+    let mut cluster = Cluster::start_with(1, |config| config.set("tasks.on_stop", "\"leave\"")).await;
+    let id = gated(&cluster, "n1", "gate").await;
+    let node = cluster.node_mut("n1");
+    node.stop().await;
+    node.configure(|config| config.set_root("/mistyped")).unwrap();
+    node.spawn();
+    assert_eq!(node.ended(SOON).await.0.code(), Some(78), "{}", node.log());
+    node.configure(|config| config.set_root("/taskd")).unwrap();
+    node.spawn();
+    cluster.healthy(1).await;
+    open_gate(&cluster, "gate");
+    ran_once(&cluster, &id, "n1").await;
+}
+
 /// An upgrade: the stop is quick, tasks run beyond the normal fence, and the new daemon reattaches to them.
 #[tokio::test]
 async fn a_planned_restart_leaves_tasks_running() {

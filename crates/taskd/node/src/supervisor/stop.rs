@@ -158,11 +158,7 @@ impl Supervisor {
     /// Stops the node without a request, because of `cause`. Running tasks continue without this daemon if `tasks.on_stop`
     /// permits it.
     pub(super) fn begin_stop(&mut self, cause: StopCause) {
-        let leave = match &cause {
-            StopCause::Requested | StopCause::Failed(_) => self.options.settings.on_stop == OnStop::Leave,
-            StopCause::Refused(_) => false,
-        };
-        self.stop_as(cause, leave);
+        self.stop_as(cause, self.options.settings.on_stop == OnStop::Leave);
     }
 
     fn stop_as(&mut self, cause: StopCause, leave: bool) {
