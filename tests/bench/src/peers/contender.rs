@@ -9,7 +9,7 @@ pub(super) const WORKER: &str = "node_modules/taskd-worker/dist/cli.js";
 /// A system in one configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Contender {
-    /// taskd's TypeScript worker, on one node with an embedded keeper and no archive
+    /// taskd's TypeScript worker, on `taskd serve --embedded`
     WorkerEmbedded,
     /// BullMQ, on Redis without an append-only file
     BullmqMemory,
@@ -35,7 +35,7 @@ pub(super) enum Contender {
     GraphileQuorum,
     /// The same, with the concurrency of graphile-worker's own benchmark
     GraphileQuorum24,
-    /// taskd's Rust worker, on one node with an embedded keeper and no archive
+    /// taskd's Rust worker, on `taskd serve --embedded`
     RustEmbedded,
     /// apalis, on Redis with `appendfsync always`
     ApalisRedis,
@@ -74,11 +74,10 @@ pub(super) enum Store {
     PostgresQuorum,
 }
 
-/// A deployment of taskd: a single node, or a cluster with an archive.
+/// A deployment of taskd: a single node with default settings, or a cluster. Both have an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
     Embedded,
-    Defaults,
     ZooKeeper,
     Keeper,
     Ensemble,
@@ -144,8 +143,9 @@ impl Contender {
 
     pub(super) fn store(self) -> Store {
         match self {
-            Self::WorkerEmbedded | Self::RustEmbedded => Store::Taskd(Layout::Embedded),
-            Self::WorkerDefaults => Store::Taskd(Layout::Defaults),
+            Self::WorkerEmbedded | Self::WorkerDefaults | Self::RustEmbedded => {
+                Store::Taskd(Layout::Embedded)
+            }
             Self::WorkerZookeeper | Self::Noop | Self::RustZookeeper => Store::Taskd(Layout::ZooKeeper),
             Self::WorkerKeeper => Store::Taskd(Layout::Keeper),
             Self::WorkerEnsemble => Store::Taskd(Layout::Ensemble),
@@ -193,11 +193,11 @@ impl Group {
 
     pub(super) fn title(self, nodes: u16) -> String {
         match self {
-            Self::OneNode => "One node with an embedded keeper and no archive".to_owned(),
-            Self::Defaults => "Default settings".to_owned(),
+            Self::OneNode => "One node with default settings".to_owned(),
+            Self::Defaults => "Default settings of the servers and the workers".to_owned(),
             Self::Cluster => format!("{nodes} nodes with an archive and one coordination server"),
             Self::Ensemble => format!("{nodes} nodes with an archive and three ZooKeeper servers"),
-            Self::RustOneNode => "Rust, one node with an embedded keeper and no archive".to_owned(),
+            Self::RustOneNode => "Rust, one node with default settings".to_owned(),
             Self::RustCluster => format!("Rust, {nodes} nodes with an archive and one ZooKeeper server"),
         }
     }
@@ -242,7 +242,7 @@ impl Store {
 
 impl Layout {
     pub(super) fn is_single(self) -> bool {
-        matches!(self, Self::Embedded | Self::Defaults)
+        self == Self::Embedded
     }
 }
 

@@ -31,10 +31,14 @@ const ENSEMBLE_WARM_UP: Duration = Duration::from_secs(15);
 /// compile their code.
 const ENSEMBLE_WARM_UP_WRITES: u32 = 15_000;
 const QUICK_WARM_UP: Duration = Duration::from_millis(500);
-/// The factor by which `noop` runs more tasks than the others, so that its rounds take a similar time.
-const NOOP_FACTOR: u32 = 3;
-/// The factor by which the contenders with default settings run fewer tasks, for the same reason.
-const DEFAULTS_DIVISOR: u32 = 5;
+/// The factor by which BullMQ runs fewer tasks than the others, so that its rounds take a similar time.
+const BULLMQ_DIVISOR: u32 = 5;
+/// The same for the workers with default settings.
+const DEFAULTS_DIVISOR: u32 = 25;
+/// The number of tasks between two checks for the steady state.
+const FILL_TASKS: u32 = 50_000;
+/// The number of tasks after which a leader that purges too few of them is an error.
+const FILL_TASKS_MAX: u32 = 2_000_000;
 const WITHIN: Duration = Duration::from_secs(300);
 
 /// The size of the measurements.
@@ -70,17 +74,18 @@ impl Load {
 
     fn tasks_of(self, contender: Contender) -> u32 {
         match contender {
-            Contender::Noop => self.tasks * NOOP_FACTOR,
             _ if contender.has_defaults() => self.tasks / DEFAULTS_DIVISOR,
+            Contender::BullmqMemory | Contender::BullmqFsync => self.tasks / BULLMQ_DIVISOR,
             _ => self.tasks,
         }
     }
 
     pub(super) fn describe(self) -> String {
         let Self { tasks, samples, rate, rounds, concurrency, .. } = self;
-        let [noop, defaults] = [Contender::Noop, Contender::WorkerDefaults].map(|it| self.tasks_of(it));
+        let [bullmq, defaults] =
+            [Contender::BullmqFsync, Contender::WorkerDefaults].map(|it| self.tasks_of(it));
         format!(
-            "{rounds} rounds of {tasks} tasks in batches ({noop} for noop, {defaults} at default settings) and of {samples} \
+            "{rounds} rounds of {tasks} tasks in batches ({bullmq} for BullMQ, {defaults} at default settings) and of {samples} \
              random arrivals at {rate} per second; concurrency {concurrency}, except at default settings"
         )
     }
@@ -159,6 +164,19 @@ impl Entrant {
         finish(backend)?;
         let used_s = cpu::when_idle(&pids, interrupt)? - before_s;
         Ok((response, used_s * 1e6 / f64::from(tasks)))
+    }
+
+    /// Runs tasks until the leader is in its steady state.
+    fn fill(&mut self, nodes: &mut Nodes, interrupt: &Interrupt) -> Result<()> {
+        let mut tasks = 0;
+        while !nodes.is_steady()? {
+            ensure!(tasks < FILL_TASKS_MAX, "retention still purges too little after {tasks} tasks");
+            self.ask::<f64>(&format!("throughput {FILL_TASKS}"), interrupt)?;
+            nodes.wait_archived(FILL_TASKS)?;
+            tasks += FILL_TASKS;
+        }
+        println!("  {}: retention is purging after {tasks} further tasks", self.row.contender.name());
+        Ok(())
     }
 
     fn throughput(&mut self, backend: &mut Backend, load: Load, interrupt: &Interrupt) -> Result<()> {
@@ -298,14 +316,18 @@ impl<'a> Bench<'a> {
                     tasks += entrant.ask::<u32>("singles 2000", self.interrupt)?;
                 }
             }
-            let batch = self.load.tasks_of(contender) / 2;
+            let batch = self.load.tasks_of(contender).div_ceil(10);
             let time = self.load.warm_up(contender);
             let begun = Instant::now();
             while begun.elapsed() < time {
                 entrant.ask::<f64>(&format!("throughput {batch}"), self.interrupt)?;
                 tasks += batch;
             }
-            self.backends[entrant.backend].settle(tasks)?;
+            let backend = &mut self.backends[entrant.backend];
+            backend.settle(tasks)?;
+            if let (Backend::Taskd(nodes), false) = (backend, self.load.is_quick) {
+                entrant.fill(nodes, self.interrupt)?;
+            }
         }
         Ok(())
     }

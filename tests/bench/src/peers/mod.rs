@@ -13,6 +13,8 @@
 //! profile does not affect the figures.
 //!
 //! **Invariant**: a task counts as finished only when its system has stored the outcome.
+//!
+//! **Invariant**: taskd is measured with its archive, while retention purges tasks.
 
 mod contender;
 mod measure;
@@ -44,8 +46,8 @@ use self::tools::Tools;
 pub(crate) struct Options {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Number of tasks in each measurement of throughput; three times as many for `noop`, and a fifth at default settings
-    /// [default: 20000; with --quick 2000]
+    /// Number of tasks in each measurement of throughput; a fifth for BullMQ, and a twenty-fifth at default settings
+    /// [default: 100000; with --quick 2000]
     #[arg(long, value_parser = clap::value_parser!(u32).range(100..=300_000))]
     tasks: Option<u32>,
     /// Number of arrivals in each round of latency [default: 4000; with --quick 200]
@@ -60,7 +62,7 @@ pub(crate) struct Options {
     /// Number of concurrent tasks in each worker, and of slots on each node, except at default settings
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=4096))]
     concurrency: u32,
-    /// Run one short round after a short warm-up, to check that everything works
+    /// Run one short round without reaching the steady state, to check that everything works
     #[arg(long)]
     quick: bool,
     /// Measure only these contenders
@@ -84,7 +86,7 @@ impl Options {
     fn load(&self) -> Load {
         let or = |given: Option<u32>, full, quick| given.unwrap_or(if self.quick { quick } else { full });
         Load {
-            tasks: or(self.tasks, 20_000, 2_000),
+            tasks: or(self.tasks, 100_000, 2_000),
             samples: or(self.samples, 4_000, 200),
             rate: self.rate,
             rounds: or(self.rounds, 5, 1),

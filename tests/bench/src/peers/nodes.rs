@@ -16,9 +16,11 @@ use crate::cpu;
 use crate::owned::Owned;
 
 const WITHIN: Duration = Duration::from_secs(120);
-/// The archive's flush interval while throughput is measured. With the default of 30 s, the nodes would archive and index
-/// taskd's tasks during the turns of the other contenders.
+/// The archive's flush interval in a cluster while throughput is measured. With the default of 30 s, the followers would
+/// index taskd's tasks during the turns of the other contenders.
 const FLUSH_INTERVAL: &str = "500ms";
+/// The number of waiting tasks from which a leader archives them without waiting for the flush interval.
+const BATCH_TASKS: u64 = 10_000;
 
 #[derive(Debug)]
 pub(super) struct Nodes {
@@ -45,23 +47,20 @@ impl Nodes {
             Layout::Keeper => Choice::Own(Kind::Keeper),
             Layout::ZooKeeper => Choice::Own(Kind::ZooKeeper),
             // A single node embeds its service.
-            Layout::Embedded | Layout::Defaults | Layout::Ensemble => {
+            Layout::Embedded | Layout::Ensemble => {
                 Choice::Hosts(ensemble.as_ref().map(|it| it.hosts.clone()).unwrap_or_default())
             }
         };
         let nodes = if layout.is_single() { 1 } else { plan.nodes };
         let mut cluster = Plan { nodes, coordination, ..plan.clone() }.prepare(workspace, interrupt)?;
-        if layout == Layout::Defaults {
+        if layout.is_single() {
             use_defaults(&mut cluster.nodes[0]);
         }
         let (hosts, archive) = (cluster.service.hosts().to_owned(), cluster.dir().join("archive"));
         std::fs::create_dir(&archive).with_context(|| format!("failed to create {}", archive.display()))?;
         let mut nodes = Self { cluster, ensemble, layout, finished: 0 };
         nodes.start_with(|config| {
-            if layout.is_single() {
-                config.embed();
-                config.set_quoted("archive.url", "");
-            } else {
+            if !layout.is_single() {
                 config.set_quoted("coordination.hosts", &hosts);
                 config.set_quoted("archive.url", &archive);
                 config.set_quoted("archive.flush_interval", FLUSH_INTERVAL);
@@ -110,18 +109,26 @@ impl Nodes {
         Ok(pids)
     }
 
-    /// Waits until `tasks` more tasks are archived, and indexed on every node of a cluster. A single node has no archive, or
-    /// one that is flushed too rarely to wait for.
+    /// Returns whether retention has purged at least as many tasks as it retains. Each further task then also
+    /// costs a purge, and its share of the log's compaction.
+    pub(super) fn is_steady(&self) -> Result<bool> {
+        let status = status(&self.cluster.nodes[0])?;
+        let retained = status["tasks"]["succeeded"].as_u64().context("the status counts no tasks")?;
+        Ok(self.finished >= 2 * retained)
+    }
+
+    /// Waits until `tasks` more tasks are archived, and indexed on every node of a cluster. A single node has to be
+    /// within one batch, which it archives at the start of its next turn.
     pub(super) fn wait_archived(&mut self, tasks: u32) -> Result<()> {
-        if self.layout.is_single() {
-            return Ok(());
-        }
         self.finished += u64::from(tasks);
         let interrupt = &self.cluster.interrupt;
         for node in &self.cluster.nodes {
             interrupt.poll("the archiving of all tasks", WITHIN, || {
                 // Status requests count as CPU time of the nodes, so they are kept rare.
-                let is_archived = has_archived(&status(node)?, self.finished)?;
+                let status = status(node)?;
+                let is_archived = has_archived(&status, self.finished)?
+                    || self.layout.is_single()
+                        && status["archive"]["records"].as_u64() > self.finished.checked_sub(BATCH_TASKS);
                 if !is_archived {
                     interrupt.sleep(Duration::from_millis(200))?;
                 }
