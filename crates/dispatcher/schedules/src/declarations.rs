@@ -7,8 +7,10 @@
 //! A schedule is reviewed before each of its ticks, so that a rename neither repeats nor drops a tick. A
 //! background scan finds the changes between ticks.
 //!
-//! **Invariant:** a tick belongs either to the omitted schedules or to the added ones. Workers apply schedules
-//! one at a time, so the added ones are *staged*, and skip their ticks, until all of them are in effect.
+//! Workers apply schedules one at a time, so the omitted ones keep running until all added ones are in effect.
+//! Meanwhile, the added ones are *staged*.
+//!
+//! **Invariant:** a staged schedule skips a tick only if an omitted one has created a task for that tick.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,7 @@ use proto::level::Feature;
 use proto::schedule::ScheduleName;
 use proto::worker::AppDeclaration;
 use task_engine::{Control, Engine, Now};
-use task_store::{Declaration, Schedule};
+use task_store::{Declaration, Schedule, tick_task};
 
 use crate::evidence::{self, Evidence, Omission, Successor};
 use crate::stalls::{SCAN_PAUSE, SCHEDULES_PER_TICK, waiting_runs};
@@ -32,7 +34,7 @@ const STAGED_MS: u64 = 10_000;
 const DESCRIBED_MAX: usize = 3;
 
 /// Upper bound on the size of a stored [`Declaration`] without its texts.
-const DECLARATION_BYTES: usize = 121;
+const DECLARATION_BYTES: usize = 104;
 
 /// The state of the background scan.
 #[derive(Debug, Default)]
@@ -58,9 +60,7 @@ enum Action {
     Declare(Declaration),
     /// Record that an SDK without declarations has applied the schedule too.
     Share,
-    Pause {
-        is_task_deleted: bool,
-    },
+    Pause,
 }
 
 impl Schedules {
@@ -103,37 +103,64 @@ impl Schedules {
                 engine.change_schedule(key, |schedule| schedule.declaration = Some(Box::new(declaration)));
             }
             Some(Action::Share) => set_exclusive(engine, key, false),
-            Some(Action::Pause { is_task_deleted }) => {
+            Some(Action::Pause) => {
                 let name = schedule.name();
                 tracing::warn!(target: "dispatcher::schedules", schedule = %name, "paused an undeclared schedule");
                 // Unlike an operator's pause, this drops a due tick: the renamed schedule runs it.
                 engine.change_schedule(key, |schedule| {
                     schedule.paused = true;
-                    if let Some(stored) = &mut schedule.declaration {
-                        stored.has_paused = true;
-                        stored.is_task_deleted = is_task_deleted;
-                    }
+                    schedule.declaration.iter_mut().for_each(|stored| stored.has_paused = true);
                 });
                 self.arm(engine, now, key);
             }
         }
     }
 
-    /// Skips the due ticks of a staged schedule. The schedule that it may replace still runs them.
-    pub(crate) fn skip_while_staged(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
-        let Some((loaded, schedule)) = self.loaded.get(&key).zip(engine.db().schedule_at(key)) else {
-            return;
-        };
-        let Some(tick_ms) = loaded.next_ms.filter(|ms| *ms <= now.wall_ms.min(loaded.staged_until_ms)) else {
-            return;
-        };
-        if let Evidence::Declared(Some(app)) = evidence::about(engine, now, schedule)
-            && app.pause_undeclared
-            && engine.has_feature(Feature::UndeclaredSchedules)
-            && !self.are_all_in_effect(engine, app, tick_ms)
-        {
-            engine.change_schedule(key, |schedule| schedule.progress.skip_until(now.wall_ms));
+    /// Skips the due ticks of a staged schedule that a schedule which it may replace has run.
+    pub(crate) fn skip_while_staged(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        key: u128,
+        room: &mut u64,
+    ) {
+        while let Some((tick_ms, predecessors)) = self.staged_tick(engine, now, key) {
+            let mut has_run = false;
+            for old in predecessors {
+                // Its own turn may come later.
+                self.review_declaration(engine, now, old, room);
+                self.flush_ticks(engine, now, old, room);
+                let task = engine.db().schedule_at(old).map(|it| tick_task(it.id, tick_ms));
+                has_run |= task.is_some_and(|task| engine.db().state_of(task).is_some());
+            }
+            if !has_run {
+                return;
+            }
+            engine.change_schedule(key, |schedule| schedule.progress.skip_until(tick_ms));
+            self.arm(engine, now, key);
         }
+    }
+
+    /// Returns the due tick of a staged schedule, and the keys of the schedules that it may replace.
+    fn staged_tick(&self, engine: &Engine, now: Now, key: u128) -> Option<(u64, Vec<u128>)> {
+        let loaded = self.loaded.get(&key)?;
+        let tick_ms = loaded.next_ms.filter(|ms| *ms <= now.wall_ms.min(loaded.staged_until_ms))?;
+        let new = engine.db().schedule_at(key)?;
+        let Evidence::Declared(Some(app)) = evidence::about(engine, now, new) else { return None };
+        if !engine.has_feature(Feature::UndeclaredSchedules) || self.are_all_in_effect(engine, app, tick_ms) {
+            return None;
+        }
+        let is_of_app =
+            |it: &Declaration| it.may_pause && it.app == app.name && it.entry_point == app.entry_point;
+        let predecessors = engine.db().schedules_after(None).filter(|old| {
+            old.declaration.as_deref().is_some_and(is_of_app)
+                && old.spec.task.owner == new.spec.task.owner
+                && matches!(
+                    evidence::about(engine, now, old),
+                    Evidence::Omitted(Omission { successor: Some(Successor { has_task: true, .. }), .. })
+                )
+        });
+        Some((tick_ms, predecessors.map(Schedule::key).collect()))
     }
 
     /// Reviews a schedule that a request has applied. `is_new` is true if the request has created it.
@@ -216,8 +243,7 @@ impl Schedules {
                     .then_some(Action::Declare(declaration))
             }
             Evidence::Omitted(omission) => {
-                let is_task_deleted = !omission.successor?.has_task;
-                self.may_pause(engine, now, schedule, &omission).then_some(Action::Pause { is_task_deleted })
+                self.may_pause(engine, now, schedule, &omission).then_some(Action::Pause)
             }
         }
     }
@@ -235,7 +261,7 @@ impl Schedules {
 
     fn may_pause(&self, engine: &Engine, now: Now, schedule: &Schedule, omission: &Omission<'_>) -> bool {
         let Some(loaded) = self.loaded.get(&schedule.key()) else { return false };
-        let Some(successor) = omission.successor else { return false };
+        let Some(successor) = omission.successor.filter(|it| it.has_task) else { return false };
         // A worker that was not seen in this period of service may still be waiting for the previous leader.
         let serving = engine.fences().serving_for(now);
         let was_declared = loaded.declared_at.is_some_and(|at| now.at.since(at) <= serving);

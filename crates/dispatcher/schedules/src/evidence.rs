@@ -4,6 +4,9 @@
 //! declaring the schedule, or by sending no declaration. Only a *successor* can cause one: a worker of the
 //! schedule's owner that has loaded the same entry point as the code that declared it. Another entry point
 //! may import only some of the application's modules.
+//!
+//! The successor must also define the schedule's task. Otherwise, a deleted task looks exactly like a module
+//! that only some workers import, while those are restarting or scaled to zero.
 
 use clock::Instant;
 use proto::worker::AppDeclaration;
@@ -56,7 +59,6 @@ pub(crate) fn declaration_of(app: &AppDeclaration, schedule: &Schedule) -> Decla
         may_pause: app.pause_undeclared,
         is_exclusive: schedule.declaration.as_ref().is_some_and(|stored| stored.is_exclusive),
         has_paused: false,
-        is_task_deleted: false,
     }
 }
 

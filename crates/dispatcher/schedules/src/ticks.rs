@@ -98,7 +98,7 @@ impl Schedules {
             && let Some(key) = self.due.pop_first()
         {
             self.review_declaration(engine, now, key, room);
-            self.skip_while_staged(engine, now, key);
+            self.skip_while_staged(engine, now, key, room);
             if self.decide(engine, now, key, room, &mut budget) == Turn::More {
                 again.push(key);
             }

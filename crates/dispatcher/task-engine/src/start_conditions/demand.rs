@@ -149,9 +149,6 @@ impl<'a> Demand<'a> {
             let Some(group) = next.filter(|_| quota_room > 0) else { break };
             next = groups.after(group);
             let Some(task) = groups.oldest(group).and_then(|order| self.queued_task(order)) else { continue };
-            if worker.is_none() && self.is_deleted(task) {
-                continue;
-            }
             if size_max.is_some_and(|size| size < task.slots()) {
                 tally.oversized.insert(kind);
                 continue;
@@ -195,13 +192,6 @@ impl<'a> Demand<'a> {
             Condition::Overlap { .. } => UNLIMITED,
         };
         room.saturating_sub(counted)
-    }
-
-    /// Returns true if the task is a run of a schedule that was deleted from the code together with its task.
-    fn is_deleted(self, task: &Task) -> bool {
-        let schedule = task.spec.origin.as_ref().and_then(|origin| self.db.schedule(&origin.schedule));
-        let declaration = schedule.filter(|it| it.spec.task.kind == task.spec.kind).map(|it| &it.declaration);
-        declaration.and_then(Option::as_ref).is_some_and(|stored| stored.is_task_deleted)
     }
 
     /// Returns the task at a position in the order of submission. It remains `retrying` after its backoff.

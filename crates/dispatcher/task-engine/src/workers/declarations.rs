@@ -52,13 +52,11 @@ impl Workers {
     }
 
     /// Returns whether a worker's application has another version with different schedules, or has just had
-    /// one. Returns `None` if the worker has no declaration, or if others may still be reconnecting.
+    /// one. Returns `None` if the worker has no declaration, or if such a version may still be reconnecting.
     pub(crate) fn has_other_version(&self, now: Now, worker: &NodeId, serving: Duration) -> Option<bool> {
-        if !self.are_all_known(serving) {
-            return None;
-        }
         // Every connected worker receives a response within this time, so none misses a short-lived version.
-        self.deployments.has_other_version(worker, now.at, self.silence_max())
+        let has_other = self.deployments.has_other_version(worker, now.at, self.silence_max())?;
+        (has_other || self.are_all_known(serving)).then_some(has_other)
     }
 
     /// Returns the distinct problems that the connected workers report.

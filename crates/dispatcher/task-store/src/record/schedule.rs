@@ -55,9 +55,6 @@ pub struct Declaration {
     /// True if the schedule is paused only because it is undeclared. Requires level 7.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub has_paused: bool,
-    /// True if the code that caused this pause did not define the schedule's task either.
-    #[serde(default, skip_serializing_if = "compact::is_default")]
-    pub is_task_deleted: bool,
 }
 
 /// A backfill as it is stored with its schedule.
@@ -132,7 +129,6 @@ impl Schedule {
         self.paused = is_paused;
         if let Some(declaration) = &mut self.declaration {
             declaration.has_paused = false;
-            declaration.is_task_deleted = false;
         }
         is_change
     }

@@ -166,13 +166,22 @@ impl Site {
         assert!(self.reports().iter().any(|it| it.starts_with(&report)), "{:?}", self.reports());
     }
 
-    /// Asserts that every tick since the start has exactly one task.
-    #[track_caller]
-    fn assert_each_tick_ran_once(&self) {
+    /// Returns the ticks of all tasks, in order.
+    fn ticks(&self) -> Vec<u64> {
         let origins = self.leader.core.db().iter_scheduled().filter_map(|task| task.spec.origin.as_ref());
         let mut ticks: Vec<_> = origins.map(|origin| origin.tick_ms).collect();
         ticks.sort_unstable();
-        assert_eq!(ticks, (5_000..=self.leader.ms).step_by(5_000).collect::<Vec<_>>());
+        ticks
+    }
+
+    fn due_ticks(&self) -> Vec<u64> {
+        (5_000..=self.leader.ms).step_by(5_000).collect()
+    }
+
+    /// Asserts that every tick since the start has exactly one task.
+    #[track_caller]
+    fn assert_each_tick_ran_once(&self) {
+        assert_eq!(self.ticks(), self.due_ticks());
     }
 }
 
@@ -232,7 +241,10 @@ fn a_tick_between_the_requests_that_apply_several_schedules_runs_once() {
 
 #[test]
 fn a_rename_that_changes_the_task_switches_all_schedules_at_one_tick() {
-    let version = |kind, schedules| Code { kind, ..code(schedules) };
+    let version = |kind, schedules| {
+        let other = if kind == KIND { "shop.mail" } else { KIND };
+        Code { kind, ..code(schedules) }.with_app(|app| app.other_kinds.push(other.to_owned()))
+    };
     // The tick at 15 s comes before, between or after the two requests.
     for delay_ms in (3_000..5_400).step_by(200) {
         let mut site = Site::deployed();
@@ -258,12 +270,64 @@ fn a_rename_that_changes_the_task_switches_all_schedules_at_one_tick() {
 }
 
 #[test]
-fn a_new_schedule_waits_only_briefly_for_one_that_is_rejected() {
+fn a_first_deployment_loses_no_tick_while_a_schedule_is_missing() {
     let mut site = Site::at_level(SEVENTH);
     site.connect("v1", &code(&[NEW, "shop-rejected"]));
     site.apply(&code(&[NEW]));
     site.pass(30_000);
-    assert_eq!(site.view(NEW).counts.tasks, 4);
+    site.assert_each_tick_ran_once();
+}
+
+#[test]
+fn a_staged_schedule_runs_the_ticks_that_no_omitted_one_runs() {
+    let cases: [fn(&mut Site) -> &'static str; 3] = [
+        |site| {
+            site.execute(pause());
+            KIND
+        },
+        |site| {
+            site.cron = "@yearly";
+            site.apply(&code(&[OLD]));
+            KIND
+        },
+        // No worker would start the runs of the omitted schedule.
+        |_| "shop.mail",
+    ];
+    for prepare in cases {
+        let mut site = Site::deployed();
+        let kind = prepare(&mut site);
+        site.stop("v1");
+        site.cron = "*/5 * * * * *";
+        site.connect("v2", &Code { kind, ..code(&[NEW, "shop-pending"]) });
+        site.apply(&Code { kind, ..code(&[NEW]) });
+        site.pass(10_000);
+        assert_eq!(site.view(NEW).counts.tasks, 2);
+    }
+}
+
+#[test]
+fn no_event_during_a_rename_loses_a_tick() {
+    let events: [fn(&mut Site); 4] = [
+        |site| site.leader.fail_over(),
+        |site| drop(site.workers.remove("v2")),
+        |site| site.stop("v2"),
+        // This version is complete, so it causes the pause while the schedule is staged for the other one.
+        |site| site.start("v3", &code(&[NEW])),
+    ];
+    for event in events {
+        for delay_ms in [1_000, 4_900, 5_000, 9_900] {
+            let mut site = Site::deployed();
+            site.stop("v1");
+            site.connect("v2", &code(&[NEW, "shop-pending"]));
+            site.apply(&code(&[NEW]));
+            site.pass(delay_ms);
+            event(&mut site);
+            site.pass(SETTLE_MS);
+            let mut ticks = site.ticks();
+            ticks.dedup();
+            assert_eq!(ticks, site.due_ticks());
+        }
+    }
 }
 
 #[test]
@@ -417,6 +481,13 @@ fn the_remaining_workers_learn_that_a_canary_has_gone() {
     site.workers.remove("canary");
     site.pass(SETTLE_MS);
     assert_eq!(site.other_version("v1"), Some(false));
+
+    // A canary comes and goes before a new leader knows all workers.
+    site.leader.fail_over();
+    assert_eq!(site.other_version("v1"), None);
+    site.start("canary", &canary);
+    site.stop("canary");
+    assert_eq!(site.other_version("v1"), Some(true));
 }
 
 #[test]
@@ -458,26 +529,22 @@ fn a_worker_of_another_queue_that_has_loaded_the_task_completes_a_rename() {
 }
 
 #[test]
-fn the_schedule_of_a_deleted_task_is_paused_and_its_runs_need_no_workers() {
-    for (other_kinds, needs_workers) in [(Vec::new(), false), (vec![KIND.to_owned()], true)] {
-        let mut site = Site::deployed();
-        site.stop("v1");
-        let v2 = Code { kind: "shop.mail", ..code(&[]) }.with_app(|app| app.other_kinds = other_kinds);
-        site.start("v2", &v2);
-        site.pass(1_000);
-        assert!(site.view(OLD).paused);
-        let hint = format!("taskd task cancel --schedule {OLD}");
-        assert!(site.view(OLD).undeclared.unwrap().contains(&hint));
+fn a_schedule_whose_task_only_some_workers_import_is_never_paused() {
+    let mut site = Site::deployed();
+    site.start("without the module", &Code { kind: "shop.mail", ..code(&[]) });
+    site.stop("v1");
+    site.pass(SETTLE_MS);
+    site.assert_each_tick_ran_once();
+    site.leader.ms += 3_600_000;
+    site.pass(SETTLE_MS);
+    site.assert_only_reported(OLD);
+    assert!(site.reports()[0].ends_with("declares it or defines its task"));
+    assert!(site.view(OLD).undeclared.unwrap().contains(&format!("taskd task cancel --schedule {OLD}")));
+    assert!(site.usable_slots() > 0, "an autoscaler must start the other workers again");
 
-        site.stop("v2");
-        site.leader.fail_over();
-        site.pass(1_000);
-        assert_eq!(site.usable_slots() > 0, needs_workers);
-        site.connect("v1", &code(&[OLD]));
-        site.pass(1_000);
-        site.stop("v1");
-        assert!(site.usable_slots() > 0);
-    }
+    site.connect("v1", &code(&[OLD]));
+    site.pass(SETTLE_MS);
+    assert!(site.reports().is_empty());
 }
 
 #[test]
