@@ -1,7 +1,7 @@
 //! An in-memory coordination service for tests. Like a real one, it can lose connections, responses and requests, and delay
 //! requests.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::FutureExt;
@@ -28,6 +28,16 @@ struct Inner {
     request_bytes_max: usize,
     sessions: u64,
     requests: Requests,
+    combined: BTreeSet<Combined>,
+}
+
+/// What has happened to a transaction with several segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Combined {
+    pub(super) deletes: bool,
+    /// True if the connection broke before the response was sent.
+    pub(super) is_interrupted: bool,
+    pub(super) is_committed: bool,
 }
 
 /// Numbers of requests, by type.
@@ -49,6 +59,7 @@ impl MemoryService {
             request_bytes_max: usize::MAX,
             sessions: 0,
             requests: Requests::default(),
+            combined: BTreeSet::new(),
         })))
     }
 
@@ -59,6 +70,19 @@ impl MemoryService {
     /// Returns the requests since the previous call.
     pub(super) fn take_requests(&self) -> Requests {
         std::mem::take(&mut self.lock().requests)
+    }
+
+    /// Returns the cases that have occurred.
+    pub(super) fn combined(&self) -> BTreeSet<Combined> {
+        self.lock().combined.clone()
+    }
+
+    fn observe(&self, steps: &[Step], is_interrupted: bool, is_committed: bool) {
+        let creates = steps.iter().filter(|step| matches!(step, Step::Create { .. }));
+        if creates.count() > 1 {
+            let deletes = steps.iter().any(|step| matches!(step, Step::Delete { .. }));
+            self.lock().combined.insert(Combined { deletes, is_interrupted, is_committed });
+        }
     }
 
     pub(super) fn unchain(&self) {
@@ -90,7 +114,13 @@ impl MemoryService {
         log.map(|(path, node)| (path["/tasks/".len()..].to_owned(), node.data.len())).collect()
     }
 
-    fn run(&self, steps: &[Step]) -> Result<(), SubmitError> {
+    fn run(&self, steps: &[Step], is_interrupted: bool) -> Result<(), SubmitError> {
+        let result = self.execute(steps);
+        self.observe(steps, is_interrupted, result.is_ok());
+        result
+    }
+
+    fn execute(&self, steps: &[Step]) -> Result<(), SubmitError> {
         let mut inner = self.lock();
         inner.requests.transactions += 1;
         let Inner { nodes, unchained, .. } = &mut *inner;
@@ -215,7 +245,7 @@ impl Session {
                 self.cut(0, all, false);
                 return self.reconnect();
             }
-            response.send(self.0.service.run(&steps)).ok();
+            response.send(self.0.service.run(&steps, false)).ok();
         }
     }
 
@@ -233,7 +263,7 @@ impl Session {
                 return;
             };
             if at < applied {
-                self.0.service.run(&steps).ok();
+                self.0.service.run(&steps, true).ok();
             } else if late {
                 self.queue().late.push(steps);
             }
@@ -258,7 +288,7 @@ impl Session {
     pub(super) fn arrive(&self) {
         let late = std::mem::take(&mut self.queue().late);
         for steps in late {
-            self.0.service.run(&steps).ok();
+            self.0.service.run(&steps, true).ok();
         }
     }
 

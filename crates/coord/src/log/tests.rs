@@ -74,5 +74,6 @@ async fn settle() {
 
 /// Returns the commit's result, if it has resolved.
 fn told(commit: &mut Commit) -> Option<Result<(), CommitError>> {
-    futures::FutureExt::now_or_never(commit)
+    // Otherwise Tokio would report every commit as pending after 128 polls without a yield.
+    futures::FutureExt::now_or_never(tokio::task::unconstrained(commit))
 }

@@ -1,10 +1,12 @@
 //! Checks random appends and faults against a model: no confirmed change is lost, and no rejected change appears.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
 use super::*;
+use crate::log::memory::Combined;
 
 #[derive(Clone, Debug)]
 enum Act {
@@ -12,6 +14,8 @@ enum Act {
         keys: Vec<(u8, Option<u16>)>,
         urgent: bool,
     },
+    /// Appends that fill several segments before the writer runs.
+    Burst(Vec<(u8, Option<u16>)>),
     Process(usize),
     Cut {
         applied: usize,
@@ -31,7 +35,8 @@ enum Act {
 fn act() -> impl Strategy<Value = Act> {
     let key = (0..12u8, prop_oneof![1 => Just(None), 4 => (0..300u16).prop_map(Some)]);
     prop_oneof![
-        12 => (prop::collection::vec(key, 1..3), any::<bool>()).prop_map(|(keys, urgent)| Act::Append { keys, urgent }),
+        12 => (prop::collection::vec(key.clone(), 1..3), any::<bool>()).prop_map(|(keys, urgent)| Act::Append { keys, urgent }),
+        3 => prop::collection::vec(key, 8..48).prop_map(Act::Burst),
         6 => (1..6usize).prop_map(Act::Process),
         3 => (0..3usize, 0..4usize, any::<bool>()).prop_map(|(applied, lost, late)| Act::Cut { applied, lost, late }),
         3 => Just(Act::Reconnect),
@@ -51,6 +56,8 @@ struct Asked {
 
 #[derive(Default)]
 struct Model {
+    /// Factor for the size of each record.
+    scale: usize,
     revision: u64,
     /// The appends of each term, in order.
     asked: Vec<Vec<Asked>>,
@@ -61,13 +68,14 @@ impl Model {
         let mut changes = Vec::new();
         for (key, len) in keys {
             self.revision += 1;
-            let body = len.map(|len| Bytes::from(vec![self.revision as u8; usize::from(len)]));
+            let body = len.map(|len| Bytes::from(vec![self.revision as u8; usize::from(len) * self.scale]));
             changes.push(Change { key: u128::from(*key), revision: self.revision, body, urgent });
         }
         let copy = changes.iter().map(|c| (c.key, c.revision, c.body.clone())).collect();
         // The log may be full or terminated, in which case the changes must never appear.
         // Most histories have segments of both formats.
-        if self.revision.is_multiple_of(7) {
+        // Large ones are always compressed: otherwise they could be halved, which assumes no late requests.
+        if self.scale > 1 || self.revision.is_multiple_of(7) {
             log.handle().enable_compression();
         }
         if let Ok(commit) = log.handle().append(changes) {
@@ -178,9 +186,10 @@ impl Standby {
     }
 }
 
-async fn run(options: LogOptions, acts: Vec<Act>) {
+async fn run(options: LogOptions, acts: Vec<Act>) -> BTreeSet<Combined> {
     let service = MemoryService::new();
-    let mut model = Model::default();
+    let scale = options.segment_bytes_max / 1024;
+    let mut model = Model { scale, ..Model::default() };
     let (mut session, mut log, _) = term_with(&service, options.clone()).await;
     session.automatic(false);
     model.asked.push(Vec::new());
@@ -189,6 +198,7 @@ async fn run(options: LogOptions, acts: Vec<Act>) {
     for act in acts {
         match act {
             Act::Append { keys, urgent } => model.append(&log, &keys, urgent),
+            Act::Burst(keys) => keys.chunks(1).for_each(|key| model.append(&log, key, false)),
             Act::Process(count) => session.process(count),
             Act::Cut { applied, lost, late } => session.cut(applied, lost, late),
             Act::Reconnect => session.reconnect(),
@@ -240,27 +250,45 @@ async fn run(options: LogOptions, acts: Vec<Act>) {
     let stored: usize = service.segments().iter().map(|(_, bytes)| bytes).sum();
     assert_eq!(log.handle().shared.core().stored_size().bytes, stored as u64);
     assert_eq!(stats.segments, service.segments().len() as u64);
-    assert!(stats.bytes <= 2 * stats.live_bytes + options.budget_bytes / 8 + 2048, "{stats:?}");
+    assert!(
+        stats.bytes <= 2 * stats.live_bytes + options.budget_bytes / 8 + 2048 * scale as u64,
+        "{stats:?}"
+    );
 
     let kept: Vec<Live> = log.handle().shared.core().live();
     log.stop(Duration::from_secs(1)).await.unwrap();
     let (_, _log, live) = term(&service).await;
     assert_eq!(live, kept, "replay shows what the writer held");
     model.check(&live);
+    service.combined()
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, max_shrink_iters: 2000, ..ProptestConfig::default() })]
-    #[test]
-    #[ignore = "long: slow scenario"]
-    fn nothing_confirmed_is_lost(
+#[test]
+#[ignore = "long: slow scenario"]
+fn nothing_confirmed_is_lost() {
+    let config = ProptestConfig { cases: 512, max_shrink_iters: 2000, ..ProptestConfig::default() };
+    let combined = RefCell::new(BTreeMap::<Combined, usize>::new());
+    proptest!(config, |(
         in_flight in 1..=5usize,
         linger_ms in 0..=1u64,
+        is_large in any::<bool>(),
         acts in prop::collection::vec(act(), 1..250),
-    ) {
-        let options = LogOptions { in_flight, linger: Duration::from_millis(linger_ms), ..options() };
+    )| {
+        let mut options = LogOptions { in_flight, linger: Duration::from_millis(linger_ms), ..options() };
+        // A small segment with deletions leaves no room for another one in its transaction.
+        if is_large {
+            options.segment_bytes_max = 16 << 10;
+            options.queue_bytes_max = 1 << 20;
+            options.budget_bytes = 512 << 10;
+        }
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(run(options, acts));
-    }
+        for case in runtime.block_on(run(options, acts)) {
+            *combined.borrow_mut().entry(case).or_default() += 1;
+        }
+    });
+    let combined = combined.into_inner();
+    let deleting = || combined.keys().filter(|case| case.deletes);
+    assert!(deleting().any(|case| case.is_interrupted && case.is_committed), "{combined:?}");
+    assert!(deleting().any(|case| !case.is_committed), "{combined:?}");
 }
