@@ -27,7 +27,7 @@ const FIRST_TRIALS_MS: u64 = 5 * 60_000;
 /// The factor by which each further loss extends a trial. Every step costs a crash.
 const TRIAL_GROWTH: u64 = 4;
 
-/// The time by which a trial may exceed twice the length of the lost attempt.
+/// The time by which a trial may grow beyond twice the length of the lost attempt.
 const TRIAL_SLACK_MS: u64 = 30_000;
 
 /// The length of an attempt after which its loss among other suspects counts as a first one. Otherwise, the
@@ -76,10 +76,14 @@ impl Group {
             }
             _ => first_trial_ms(self.attempts),
         };
+        // Tasks that crash only together take turns as the later and shorter attempt. If that shortened
+        // their trials, neither could ever finish.
+        let needed_ms = ran_ms.saturating_mul(2).saturating_add(TRIAL_SLACK_MS);
+        let trial_max_ms = needed_ms.max(previous.map_or(0, |it| it.trial_ms));
         Some(Verdict {
             budget: if counts { Budget::Counts } else { Budget::Bystander },
             suspicion: Suspicion {
-                trial_ms: trial_ms.min(ran_ms.saturating_mul(2).saturating_add(TRIAL_SLACK_MS)),
+                trial_ms: trial_ms.min(trial_max_ms),
                 is_prime,
                 is_accused: is_on_trial && (is_only_suspect || was_accused),
                 reserved_until_ms: Some(now_ms.saturating_add(RESERVATION_MS)),

@@ -20,6 +20,8 @@ const ENDLESS: u64 = 1_000 * DAY;
 enum Handler {
     Returns(u64),
     Crashes(u64),
+    /// Returns, but exhausts the worker's memory together with another such task.
+    Large(u64),
     /// Returns once this task has succeeded.
     Awaits(TaskId),
 }
@@ -77,11 +79,14 @@ impl Simulation {
             let Process { worker, running } = &mut self.processes[index];
             running.extend(starts(&mut self.leader, worker).into_iter().map(|id| (id, now)));
             let has_ended = |id: &TaskId, since: &mut u64| match self.handlers[id] {
-                Handler::Returns(seconds) | Handler::Crashes(seconds) => *since + seconds <= now,
+                Handler::Returns(seconds) | Handler::Crashes(seconds) | Handler::Large(seconds) => {
+                    *since + seconds <= now
+                }
                 Handler::Awaits(other) => !self.handlers.contains_key(&other),
             };
             let ended: Vec<_> = running.extract_if(.., has_ended).map(|(id, _)| id).collect();
-            if ended.iter().any(|id| matches!(self.handlers[id], Handler::Crashes(_))) {
+            let large = running.keys().filter(|id| matches!(self.handlers[id], Handler::Large(_))).count();
+            if large > 1 || ended.iter().any(|id| matches!(self.handlers[id], Handler::Crashes(_))) {
                 self.processes[index] = self.process();
             } else {
                 ended.into_iter().for_each(|id| finish(worker, id));
@@ -170,6 +175,17 @@ fn power_losses_use_no_retries_and_delay_endless_tasks_only_briefly() {
     simulation.run_for(DAY);
     simulation.lose_power();
     simulation.settle(7 * MINUTE);
+}
+
+#[test]
+fn tasks_that_crash_only_together_finish_one_after_another() {
+    for count in [2, 4] {
+        let mut simulation = Simulation::new(1);
+        for _ in 0..count {
+            simulation.submit(Handler::Large(HOUR));
+        }
+        simulation.settle(count * 6 * HOUR);
+    }
 }
 
 #[test]
