@@ -43,9 +43,11 @@ const GUARD: &str = "echo; while read -r line; do :; done; kill -s KILL 0";
 
 /// Waits for the end of the guard, and kills the processes with the mark `$1` or `$2` until no new ones appear.
 /// A shell has no process descriptors, so it checks each process again just before the signal. The working
-/// directory keeps referring to that process even if its ID is reused.
+/// directory keeps referring to that process even if its ID is reused. The IDs in the `/proc` of another PID
+/// namespace would refer to other processes.
 const SWEEPER: &str = r#"
 while read -r line; do :; done
+read -r pid rest </proc/self/stat && [ "$pid" = $$ ] || exit
 sweep() {
     files=$(grep -lsF "$2" /proc/[0-9]*/"$1")
     found="$found $files"
@@ -75,6 +77,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delays between the checks for killed processes. The longest fits into the executor's margins.
 const CHECKS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
+/// The time after which a process that SIGKILL has not ended is logged, and checked less often.
+const SURVIVOR_AFTER: Duration = Duration::from_secs(5);
+
+/// The delay between the checks for such a process. Each check reads all of `/proc`.
+const SURVIVOR_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Identifies the processes of a scope.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Group {
@@ -101,7 +109,8 @@ pub(super) fn start(scope: Scope, host: Option<Host>, running: TaskTrackerToken)
     Ok(Group { id, mark })
 }
 
-/// Returns once the scope has no processes. Like any part of a scope, this is limited by the lease.
+/// Returns once the scope has no processes. One that cannot be killed delays this for as long as the lease is
+/// renewed.
 fn supervise(guard: &mut Guard, scope: &Scope, mut terminates: bool) {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
@@ -119,16 +128,28 @@ fn supervise(guard: &mut Guard, scope: &Scope, mut terminates: bool) {
     }
     // Killing the group would start the sweeper, which must remain until the strays are killed. Members are
     // included, so that a script does not continue after the death of its stray.
-    guard.signal_marked(Signal::SIGKILL, |_| true);
+    guard.signal_marked(Signal::SIGKILL, &guard.processes());
     guard.dismiss_sweeper();
     let mut checks = CHECKS;
+    let mut waited = Duration::ZERO;
     loop {
         // Any other part of the attempt could still start a process.
         let is_last = scope.parts.len() == 1;
-        guard.signal(Signal::SIGKILL);
-        thread::sleep(checks.next_delay());
-        if is_last && !guard.processes().iter().any(|process| process.is_running) {
-            return;
+        guard.signal_group(Some(Signal::SIGKILL));
+        let is_logged = waited >= SURVIVOR_AFTER;
+        let delay = if is_logged { SURVIVOR_INTERVAL } else { checks.next_delay() };
+        thread::sleep(delay);
+        let processes = guard.processes();
+        guard.signal_marked(Signal::SIGKILL, &processes);
+        if !is_last {
+            continue;
+        }
+        let Some(survivor) = processes.iter().find(|process| process.is_running) else { return };
+        waited += delay;
+        if waited >= SURVIVOR_AFTER && !is_logged {
+            let of = guard.host.as_ref().map(|host| host.lease.to_string());
+            let pid = survivor.pid.as_raw();
+            tracing::warn!(pid, of, "waiting for a subprocess that cannot be killed");
         }
     }
 }
@@ -211,11 +232,13 @@ impl Guard {
     fn signal(&mut self, signal: Signal) {
         self.signal_group(Some(signal));
         let signaled = (!self.is_gone).then(|| self.group());
-        self.signal_marked(signal, |process| Some(process.group) != signaled);
+        let mut strays = self.processes();
+        strays.retain(|process| Some(process.group) != signaled);
+        self.signal_marked(signal, &strays);
     }
 
-    fn signal_marked(&mut self, signal: Signal, filter: impl Fn(&Process) -> bool) {
-        for process in self.processes().into_iter().filter(filter) {
+    fn signal_marked(&mut self, signal: Signal, processes: &[Process]) {
+        for process in processes {
             self.mark.signal(process.pid, signal);
             self.groups.insert(process.group);
         }
