@@ -31,7 +31,7 @@ struct Inner {
     combined: BTreeSet<Combined>,
 }
 
-/// What has happened to a transaction with several segments.
+/// The outcome of a transaction with several segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Combined {
     pub(super) deletes: bool,
