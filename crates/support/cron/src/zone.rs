@@ -56,7 +56,12 @@ impl Zone {
     pub(crate) fn period(&self, at: i64) -> Option<OffsetPeriod> {
         let (now, behind) = (Timestamp::from_second(at).ok()?, Timestamp::from_second(at + 1).ok()?);
         let offset = self.offset(at)?;
-        let started = self.zone.preceding(behind).next().map(|change| change.timestamp().as_second());
+        // After a zone's last listed change, jiff searches backward only in its recurring rule, which can return
+        // an earlier change. The forward search has no such gap.
+        let started = self.zone.preceding(behind).next().map(|change| {
+            let later = self.zone.following(change.timestamp()).map(|later| later.timestamp());
+            later.take_while(|later| *later <= now).last().unwrap_or(change.timestamp()).as_second()
+        });
         let ends = self.zone.following(now).next().map(|change| change.timestamp().as_second());
         Some(OffsetPeriod {
             start: started.unwrap_or(Timestamp::MIN.as_second()),
