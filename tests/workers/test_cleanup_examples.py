@@ -27,6 +27,8 @@ else:
 Faults = dict[str, str]
 
 UPGRADE = "docs/concepts/jobs.md:upgrade"
+# This job has no data to lose. test_recipes.py runs it with Podman.
+CONTAINER = "docs/guides/recipes.md"
 FULFILLMENT = "examples/fulfillment/fulfillment.py"
 
 # The manual's former example, with an explicit path for its dump.
@@ -53,7 +55,12 @@ def find_examples(pattern: str) -> Iterator[tuple[str, str]]:
 
 
 SOURCES = list(find_examples(r"\bundoes\s*="))
-JOBS = [(f"{path}:{name}", job) for path, text in SOURCES for name, job in tomllib.loads(text)["job"].items()]
+JOBS = [
+    (f"{path}:{name}", job)
+    for path, text in SOURCES
+    if path != CONTAINER
+    for name, job in tomllib.loads(text)["job"].items()
+]
 
 
 @pytest.fixture(scope="module")
@@ -193,13 +200,13 @@ def test_the_rollback_example_needs_its_guards(
         check_job(node, tmp_path, job | {"step": steps}, [faults])
 
 
-def test_no_job_causes_a_warning(taskd: Path, tmp_path: Path) -> None:
+def test_only_the_container_causes_a_warning(taskd: Path, tmp_path: Path) -> None:
     config = tmp_path / "cluster.toml"
     for path, text in SOURCES:
         config.write_text(text)
         command = [taskd, "config", "check", config.name]
         output = subprocess.check_output(command, cwd=tmp_path, env=environment(), stderr=subprocess.STDOUT)
-        assert b"warning" not in output, path
+        assert output.count(b"warning") == (path == CONTAINER), path
 
 
 def test_each_workflow_with_a_cleanup_is_covered() -> None:

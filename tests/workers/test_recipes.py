@@ -244,6 +244,7 @@ def test_dead_letters_are_stored_listed_and_retried(terminal: Terminal, tmp_path
     assert stored["error"] == "the bank is busy"
     assert [*stored["args"], *stored["kwargs"].values()] == ["ada", 1200]
     listing, retry = block("recipes", "Dead letters", "sh").splitlines()
+    assert all("--state dead,failed,timed_out,lost" in command for command in (listing, retry))
     assert id[:12] in terminal.run(listing)
     terminal.run(retry)
     assert terminal.evaluate(f"charge.handle({id!r}).result(60)") == CHARGED
