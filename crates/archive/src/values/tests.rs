@@ -313,6 +313,8 @@ async fn a_sweep_changes_only_the_values_that_its_leader_owns() {
     assert!(!marker.exists());
 
     node.handle.adopt(EARLIER).await.unwrap();
+    // A pass from before the adoption may still be running, and the fake offers each sweep only once.
+    node.values().take_inventory().await.unwrap();
     let (done, inventory) = sweep(Sweep { release: Vec::new(), delete: vec![inherited] }).await;
     assert_eq!(done.delete, [inherited]);
     assert_eq!((inventory.owned, inventory.values.len()), (vec![EARLIER, CLUSTER], 2));
