@@ -21,6 +21,16 @@ async fn a_short_command_takes_one_program_and_reuses_a_shim() {
     if !rustix::process::geteuid().is_root() {
         return harness::skip("tracing a running process requires root");
     }
+    // Mounts by other tests retire shims, and a burst of them can prevent all reuse in one batch.
+    for _ in 0..5 {
+        if count_processes_of_a_batch().await < 1 + COMMANDS * 3 {
+            return;
+        }
+    }
+    panic!("no shim was reused in five batches");
+}
+
+async fn count_processes_of_a_batch() -> usize {
     let mut cluster = Cluster::embedded(|_| ());
     cluster.nodes[0].environment.insert("TASKD_NODE__SLOTS".to_owned(), "2".to_owned());
     cluster.nodes[0].spawn();
@@ -57,7 +67,6 @@ async fn a_short_command_takes_one_program_and_reuses_a_shim() {
     let programs = count(|line| line.contains("execve") && line.ends_with(" = 0"));
     // The fork server adds one process and one exec. A new shim and its init add two processes.
     assert_eq!(programs, 1 + COMMANDS, "{trace}");
-    // Mounts by other tests retire shims, so only some reuse is certain.
-    let without_reuse = 1 + COMMANDS * if nix::unistd::geteuid().is_root() { 3 } else { 2 };
-    assert!(processes > COMMANDS && processes < without_reuse, "{processes} processes\n{trace}");
+    assert!(processes > COMMANDS, "{processes} processes\n{trace}");
+    processes
 }
