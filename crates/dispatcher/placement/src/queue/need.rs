@@ -22,9 +22,9 @@ pub(crate) fn worker_label(kind: &str) -> Label {
 pub enum Avoids {
     /// The task is not a suspect.
     Nothing,
-    /// Those on which another suspect is on trial.
+    /// The task avoids workers on which another suspect is on trial.
     Trials,
-    /// Those that run any other suspect.
+    /// The task avoids workers that run any other suspect.
     Suspects,
 }
 
