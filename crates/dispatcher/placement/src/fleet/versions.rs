@@ -40,9 +40,9 @@ impl Fleet {
     /// makes the queue ask again, so no event has to announce that the newer ones have left.
     pub(super) fn may_run(&self, runner: &Runner, need: &Need) -> bool {
         let is_current = |runner: &Runner| runner.missing_version(need).is_none();
-        let is_preferred = |other: &Runner| {
-            is_current(other) && !other.drained && other.slots_for(need) > 0 && other.suits(need)
-        };
+        // A worker offers no slots while it replaces its process, which a cancellation can cause.
+        let is_preferred =
+            |other: &Runner| is_current(other) && !other.drained && other.size() > 0 && other.suits(need);
         runner.suits(need)
             && (is_current(runner) || self.knows_workers && !self.workers_for(need).any(is_preferred))
     }

@@ -94,6 +94,30 @@ fn a_worker_that_advertises_nothing_cannot_lower_the_version_of_a_successor() {
 }
 
 #[test]
+fn a_cleanup_waits_for_a_current_worker_that_replaces_its_process_but_not_forever() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    let mut first = of_version(2, run(vec![signal("paid", None)]));
+    first.registers.cleanups.push(cleanup("refund", true));
+    shop.decide(first);
+    deploy(&mut shop, Some(1));
+    shop.pass(20_000);
+    let mut current = Worker::new("current", 1);
+    current.request.versions.insert(ORDER.to_owned(), 2);
+    shop.leader.sync(&mut current);
+    current.request.slots = 0;
+    shop.leader.sync(&mut current);
+    shop.cancel(id);
+    for (seconds, names) in [(25, ""), (10, "refund")] {
+        for _ in 0..seconds {
+            shop.leader.sync(&mut current);
+            shop.pass(1_000);
+        }
+        assert_eq!(shop.names(), names);
+    }
+}
+
+#[test]
 fn an_older_worker_runs_a_cleanup_only_while_no_current_one_is_connected() {
     for has_new_leader in [false, true] {
         let mut shop = Shop::new();
