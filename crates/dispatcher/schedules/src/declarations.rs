@@ -7,8 +7,11 @@
 //! A schedule is reviewed before each of its ticks, so that a rename neither repeats nor drops a tick. A
 //! background scan finds the changes between ticks.
 //!
-//! Workers apply schedules one at a time, so the omitted ones keep running until all added ones are in effect.
-//! Meanwhile, the added ones are *staged*.
+//! Workers apply schedules one at a time, so an omitted one keeps running until all added ones are in effect, or
+//! one that differs only in its name. Meanwhile, the added ones are *staged*.
+//!
+//! A new leader cannot pause a schedule until all workers have had time to reconnect. It defers the schedule's
+//! ticks instead, as long as they do not become late.
 //!
 //! **Invariant:** a staged schedule skips a tick only if an omitted one has created a task for that tick.
 
@@ -29,6 +32,9 @@ use crate::{Loaded, Schedules};
 /// Upper bound on the time for which a schedule is staged, in milliseconds. A worker can apply hundreds of
 /// schedules in this time, so one that is still missing has probably been rejected.
 const STAGED_MS: u64 = 10_000;
+
+/// The time before the end of its misfire grace period at which a deferred tick runs, in milliseconds.
+const DEFERRAL_MARGIN_MS: u64 = 10_000;
 
 /// Number of undeclared schedules that the status names. `taskd schedule list` shows all.
 const DESCRIBED_MAX: usize = 3;
@@ -152,7 +158,7 @@ impl Schedules {
         }
         let is_of_app =
             |it: &Declaration| it.may_pause && it.app == app.name && it.entry_point == app.entry_point;
-        let predecessors = engine.db().schedules_after(None).filter(|old| {
+        let omitted = engine.db().schedules_after(None).filter(|old| {
             old.declaration.as_deref().is_some_and(is_of_app)
                 && old.spec.task.owner == new.spec.task.owner
                 && matches!(
@@ -160,7 +166,27 @@ impl Schedules {
                     Evidence::Omitted(Omission { successor: Some(Successor { has_task: true, .. }), .. })
                 )
         });
-        Some((tick_ms, predecessors.map(Schedule::key).collect()))
+        let (renamed, others): (Vec<_>, _) = omitted.partition(|old| old.spec == new.spec);
+        let predecessors = if renamed.is_empty() { others } else { renamed };
+        Some((tick_ms, predecessors.into_iter().map(Schedule::key).collect()))
+    }
+
+    /// Returns true if a schedule's due tick has to wait until the leader knows whether to pause the schedule.
+    pub(crate) fn defers_tick(&self, engine: &Engine, now: Now, key: u128) -> bool {
+        let Some((schedule, loaded)) = engine.db().schedule_at(key).zip(self.loaded.get(&key)) else {
+            return false;
+        };
+        // The ticks for which an earlier leader has created tasks must be recorded before a pause.
+        let Some(tick_ms) = loaded.next_ms.filter(|ms| (loaded.due_until_ms + 1..=now.wall_ms).contains(ms))
+        else {
+            return false;
+        };
+        now.wall_ms - tick_ms + DEFERRAL_MARGIN_MS < schedule.spec.misfire_grace_ms
+            && !loaded.knows_workers(engine, now)
+            && matches!(
+                evidence::about(engine, now, schedule),
+                Evidence::Omitted(omission) if self.is_obsolete(engine, now, schedule, &omission)
+            )
     }
 
     /// Reviews a schedule that a request has applied. `is_new` is true if the request has created it.
@@ -243,7 +269,8 @@ impl Schedules {
                     .then_some(Action::Declare(declaration))
             }
             Evidence::Omitted(omission) => {
-                self.may_pause(engine, now, schedule, &omission).then_some(Action::Pause)
+                let knows_workers = self.loaded.get(&schedule.key())?.knows_workers(engine, now);
+                (knows_workers && self.is_obsolete(engine, now, schedule, &omission)).then_some(Action::Pause)
             }
         }
     }
@@ -259,47 +286,26 @@ impl Schedules {
             .any(|joined| joined.max(applied).since(joined.min(applied)) <= engine.workers().lease())
     }
 
-    fn may_pause(&self, engine: &Engine, now: Now, schedule: &Schedule, omission: &Omission<'_>) -> bool {
+    /// Returns true if the workers that the leader knows justify a pause.
+    fn is_obsolete(&self, engine: &Engine, now: Now, schedule: &Schedule, omission: &Omission<'_>) -> bool {
         let Some(loaded) = self.loaded.get(&schedule.key()) else { return false };
         let Some(successor) = omission.successor.filter(|it| it.has_task) else { return false };
-        // A worker that was not seen in this period of service may still be waiting for the previous leader.
-        let serving = engine.fences().serving_for(now);
-        let was_declared = loaded.declared_at.is_some_and(|at| now.at.since(at) <= serving);
-        let workers = engine.workers();
-        let knows_workers = serving > if was_declared { workers.silence_max() } else { workers.lease() };
         // An older SDK can apply a schedule before its worker connects, and would not apply it again.
-        let expects_worker = loaded.applied_at.is_some_and(|at| now.at.since(at) <= workers.silence_max());
+        let expects_worker =
+            loaded.applied_at.is_some_and(|at| now.at.since(at) <= engine.workers().silence_max());
         !schedule.paused
             && schedule.declaration.as_ref().is_some_and(|stored| stored.may_pause)
             && engine.has_feature(Feature::UndeclaredSchedules)
-            && knows_workers
             && !expects_worker
             && !omission.has_older_worker
-            && self.is_superseded(engine, now, schedule, successor.app, loaded.next_ms.unwrap_or(u64::MAX))
+            && self.is_superseded(engine, schedule, successor.app, loaded.next_ms.unwrap_or(u64::MAX))
     }
 
     /// Returns true if the schedule that replaces `old`, if `app` has one, is in effect for a tick of `old`.
-    fn is_superseded(
-        &self,
-        engine: &Engine,
-        now: Now,
-        old: &Schedule,
-        app: &AppDeclaration,
-        tick_ms: u64,
-    ) -> bool {
-        if self.are_all_in_effect(engine, app, tick_ms) {
-            return true;
-        }
-        // If a schedule was rejected, it may be the replacement, unless another one does the same work.
-        let mut accepted = app.schedules.iter().filter_map(|name| self.in_effect(engine, name, tick_ms));
-        tick_ms <= now.wall_ms
-            && accepted.any(|(new, loaded)| {
-                !new.paused
-                    && loaded.staged_until_ms < tick_ms
-                    && new.spec.task.kind == old.spec.task.kind
-                    && new.spec.task.payload == old.spec.task.payload
-                    && loaded.ticks.next_after(tick_ms.saturating_sub(1)) == Some(tick_ms)
-            })
+    fn is_superseded(&self, engine: &Engine, old: &Schedule, app: &AppDeclaration, tick_ms: u64) -> bool {
+        // A missing schedule may be the replacement, unless another one is identical.
+        let mut applied = app.schedules.iter().filter_map(|name| self.in_effect(engine, name, tick_ms));
+        self.are_all_in_effect(engine, app, tick_ms) || applied.any(|new| !new.paused && new.spec == old.spec)
     }
 
     fn are_all_in_effect(&self, engine: &Engine, app: &AppDeclaration, tick_ms: u64) -> bool {
@@ -307,15 +313,9 @@ impl Schedules {
     }
 
     /// Returns a schedule if it was applied or resumed before `tick_ms`.
-    fn in_effect<'a>(
-        &'a self,
-        engine: &'a Engine,
-        name: &ScheduleName,
-        tick_ms: u64,
-    ) -> Option<(&'a Schedule, &'a Loaded)> {
+    fn in_effect<'a>(&self, engine: &'a Engine, name: &ScheduleName, tick_ms: u64) -> Option<&'a Schedule> {
         let schedule = engine.db().schedule(name).filter(|it| !it.is_paused_automatically())?;
-        let loaded = self.loaded.get(&schedule.key()).filter(|it| it.active_since_ms < tick_ms)?;
-        Some((schedule, loaded))
+        (self.loaded.get(&schedule.key())?.active_since_ms < tick_ms).then_some(schedule)
     }
 
     /// Describes the first few undeclared schedules, and counts the others.
@@ -340,6 +340,15 @@ impl Schedules {
 impl Loaded {
     const fn stage(&mut self, now: Now) {
         self.staged_until_ms = now.wall_ms.saturating_add(STAGED_MS);
+    }
+
+    /// Returns true if every worker that declares the schedule has had time to reach this leader.
+    fn knows_workers(&self, engine: &Engine, now: Now) -> bool {
+        // A worker that was not seen in this period of service may still be waiting for the previous leader.
+        let serving = engine.fences().serving_for(now);
+        let was_declared = self.declared_at.is_some_and(|at| now.at.since(at) <= serving);
+        let workers = engine.workers();
+        serving > if was_declared { workers.silence_max() } else { workers.lease() }
     }
 }
 

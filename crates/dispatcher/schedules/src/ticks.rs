@@ -32,7 +32,7 @@ const MISSED_COUNTED: usize = 100;
 /// Maximum number of consecutive missed ticks for which tasks are created late. Further ones are left to an operator.
 const CATCH_UP_MAX: u32 = 10_000;
 
-/// Pause before a schedule tries again to create a task for which there was no room.
+/// Pause before a schedule tries again to create a task that was deferred or had no room.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 /// The remaining work that schedules may do in one turn. It bounds the delay of other requests.
@@ -99,7 +99,9 @@ impl Schedules {
         {
             self.review_declaration(engine, now, key, room);
             self.skip_while_staged(engine, now, key, room);
-            if self.decide(engine, now, key, room, &mut budget) == Turn::More {
+            if self.defers_tick(engine, now, key) {
+                self.set_tick(key, Some(now.at + TRY_AGAIN));
+            } else if self.decide(engine, now, key, room, &mut budget) == Turn::More {
                 again.push(key);
             }
         }

@@ -1,5 +1,8 @@
 //! Schedules that follow the declarations of their applications' workers.
 
+mod older_sdks;
+mod renames;
+
 use std::collections::BTreeMap;
 
 use proto::ScheduleId;
@@ -55,13 +58,22 @@ struct Site {
     leader: Leader,
     workers: BTreeMap<&'static str, (Worker, &'static str)>,
     cron: &'static str,
+    misfire: Misfire,
+    misfire_grace_ms: u64,
     started: usize,
 }
 
 impl Site {
     fn at_level(level: u32) -> Self {
         let leader = Leader::with(|settings| settings.levels = levels(level));
-        Self { leader, workers: BTreeMap::new(), cron: "*/5 * * * * *", started: 0 }
+        Self {
+            leader,
+            workers: BTreeMap::new(),
+            cron: "*/5 * * * * *",
+            misfire: Misfire::All,
+            misfire_grace_ms: ScheduleSpec::GRACE_MS,
+            started: 0,
+        }
     }
 
     /// Returns a site whose worker `v1` declares [`OLD`].
@@ -93,7 +105,9 @@ impl Site {
         for name in &code.schedules {
             let task =
                 TaskSpec { kind: code.kind.to_owned(), owner: Some(code.principal.into()), ..task(&[]) };
-            let spec = Box::new(ScheduleSpec { misfire: Misfire::All, ..ScheduleSpec::new(self.cron, task) });
+            let Self { misfire, misfire_grace_ms, .. } = *self;
+            let spec =
+                Box::new(ScheduleSpec { misfire, misfire_grace_ms, ..ScheduleSpec::new(self.cron, task) });
             let id = ScheduleId::from_u128(schedule_key(name));
             self.execute(ScheduleOrder::Add { name: name.clone(), id, spec, replace: true });
         }
@@ -205,218 +219,6 @@ fn pause() -> ScheduleOrder {
 
 fn resume() -> ScheduleOrder {
     ScheduleOrder::Resume(OLD.parse().unwrap())
-}
-
-#[test]
-fn a_rename_and_its_rollback_neither_repeat_nor_drop_a_tick() {
-    // The tick at 15 s comes before the connection, before the request that applies the schedule, or after both.
-    for delay_ms in (3_000..4_400).step_by(100) {
-        let mut site = Site::deployed();
-        site.pass(delay_ms);
-        for (old, new, name, omitted) in [("v1", "v2", NEW, OLD), ("v2", "v1", OLD, NEW)] {
-            site.stop(old);
-            site.connect(new, &code(&[name]));
-            site.pass(700);
-            site.apply(&code(&[name]));
-            site.pass(14_300);
-            assert!(site.view(omitted).paused && !site.view(name).paused);
-            let report = format!("schedule {omitted} is paused because the app shop no longer declares it");
-            assert_eq!(site.reports(), [report]);
-        }
-        site.assert_each_tick_ran_once();
-    }
-}
-
-#[test]
-fn a_tick_between_the_requests_that_apply_several_schedules_runs_once() {
-    let mut site = Site::deployed();
-    for (old, new, name) in [("v1", "v2", NEW), ("v2", "v1", OLD)] {
-        site.stop(old);
-        site.connect(new, &code(&[name, "shop-pending"]));
-        site.apply(&code(&[name]));
-        site.pass(15_000);
-    }
-    site.assert_each_tick_ran_once();
-}
-
-#[test]
-fn a_rename_that_changes_the_task_switches_all_schedules_at_one_tick() {
-    let version = |kind, schedules| {
-        let other = if kind == KIND { "shop.mail" } else { KIND };
-        Code { kind, ..code(schedules) }.with_app(|app| app.other_kinds.push(other.to_owned()))
-    };
-    // The tick at 15 s comes before, between or after the two requests.
-    for delay_ms in (3_000..5_400).step_by(200) {
-        let mut site = Site::deployed();
-        site.pass(delay_ms);
-        site.stop("v1");
-        site.connect("v2", &version("shop.mail", &[NEW, "shop-yearly"]));
-        site.apply(&version("shop.mail", &[NEW]));
-        site.pass(1_000);
-        site.cron = "@yearly";
-        site.apply(&version("shop.mail", &["shop-yearly"]));
-        site.pass(15_000);
-        assert!(site.view(OLD).paused);
-
-        // The rollback resumes one schedule, and adds another after a tick.
-        site.stop("v2");
-        site.connect("v1", &version(KIND, &[OLD, "shop-annual"]));
-        site.pass(6_000);
-        site.apply(&version(KIND, &["shop-annual"]));
-        site.pass(15_000);
-        assert!(site.view(NEW).paused);
-        site.assert_each_tick_ran_once();
-    }
-}
-
-#[test]
-fn a_first_deployment_loses_no_tick_while_a_schedule_is_missing() {
-    let mut site = Site::at_level(SEVENTH);
-    site.connect("v1", &code(&[NEW, "shop-rejected"]));
-    site.apply(&code(&[NEW]));
-    site.pass(30_000);
-    site.assert_each_tick_ran_once();
-}
-
-#[test]
-fn a_staged_schedule_runs_the_ticks_that_no_omitted_one_runs() {
-    let cases: [fn(&mut Site) -> &'static str; 3] = [
-        |site| {
-            site.execute(pause());
-            KIND
-        },
-        |site| {
-            site.cron = "@yearly";
-            site.apply(&code(&[OLD]));
-            KIND
-        },
-        // No worker would start the runs of the omitted schedule.
-        |_| "shop.mail",
-    ];
-    for prepare in cases {
-        let mut site = Site::deployed();
-        let kind = prepare(&mut site);
-        site.stop("v1");
-        site.cron = "*/5 * * * * *";
-        site.connect("v2", &Code { kind, ..code(&[NEW, "shop-pending"]) });
-        site.apply(&Code { kind, ..code(&[NEW]) });
-        site.pass(10_000);
-        assert_eq!(site.view(NEW).counts.tasks, 2);
-    }
-}
-
-#[test]
-fn no_event_during_a_rename_loses_a_tick() {
-    let events: [fn(&mut Site); 4] = [
-        |site| site.leader.fail_over(),
-        |site| drop(site.workers.remove("v2")),
-        |site| site.stop("v2"),
-        // This version is complete, so it causes the pause while the schedule is staged for the other one.
-        |site| site.start("v3", &code(&[NEW])),
-    ];
-    for event in events {
-        for delay_ms in [1_000, 4_900, 5_000, 9_900] {
-            let mut site = Site::deployed();
-            site.stop("v1");
-            site.connect("v2", &code(&[NEW, "shop-pending"]));
-            site.apply(&code(&[NEW]));
-            site.pass(delay_ms);
-            event(&mut site);
-            site.pass(SETTLE_MS);
-            let mut ticks = site.ticks();
-            ticks.dedup();
-            assert_eq!(ticks, site.due_ticks());
-        }
-    }
-}
-
-#[test]
-fn a_schedule_with_another_task_or_time_does_not_stand_in_for_a_pending_replacement() {
-    for (kind, cron) in [("shop.mail", "*/5 * * * * *"), (KIND, "@yearly")] {
-        let mut site = Site::deployed();
-        site.stop("v1");
-        site.connect("v2", &code(&[NEW, "shop-other"]));
-        site.cron = cron;
-        site.apply(&Code { kind, ..code(&["shop-other"]) });
-        site.pass(SETTLE_MS);
-        site.assert_only_reported(OLD);
-    }
-}
-
-#[test]
-fn a_rollback_to_an_older_sdk_reports_only_the_schedules_that_it_lacks() {
-    let older = Code { app: None, ..code(&[OLD]) };
-    for is_rolling in [false, true] {
-        let mut site = Site::at_level(SEVENTH);
-        site.start("0.6", &older);
-        site.replace("0.6", "v2", &code(&[OLD, NEW]));
-        site.start("restarted", &code(&[OLD, NEW]));
-        site.stop("restarted");
-        site.pass(SETTLE_MS);
-        if is_rolling {
-            site.start("0.6", &older);
-            site.stop("v2");
-        } else {
-            site.replace("v2", "0.6", &older);
-        }
-        site.leader.fail_over();
-        site.pass(SETTLE_MS);
-        site.assert_only_reported(NEW);
-        assert_eq!(site.reports().len(), 1);
-
-        site.replace("0.6", "with both", &Code { app: None, ..code(&[OLD, NEW]) });
-        assert!(site.reports().is_empty());
-    }
-}
-
-#[test]
-fn a_rolling_downgrade_of_the_sdk_reports_nothing() {
-    let older = Code { app: None, ..code(&[OLD]) };
-    for applies_first in [false, true] {
-        let mut site = Site::deployed();
-        site.pass(SETTLE_MS);
-        if applies_first {
-            site.apply(&older);
-            site.pass(2_000);
-            site.connect("0.6", &older);
-        } else {
-            site.start("0.6", &older);
-        }
-        site.pass(1_000);
-        site.stop("v1");
-        site.leader.fail_over();
-        site.pass(SETTLE_MS);
-        assert!(site.reports().is_empty() && site.view(OLD).undeclared.is_none());
-    }
-}
-
-#[test]
-fn the_rollback_of_a_rolling_upgrade_of_the_sdk_reports_the_added_schedule() {
-    let mut site = Site::at_level(SEVENTH);
-    site.start("0.6", &Code { app: None, ..code(&[OLD]) });
-    site.pass(SETTLE_MS);
-    for name in ["first", "second"] {
-        site.start(name, &code(&[OLD, NEW]));
-        site.pass(1_000);
-    }
-    site.stop("first");
-    site.stop("second");
-    site.pass(SETTLE_MS);
-    site.assert_only_reported(NEW);
-}
-
-#[test]
-fn a_schedule_stays_resumed_if_an_older_sdk_applies_it_before_it_connects() {
-    let older = Code { app: None, ..code(&[OLD]) };
-    let mut site = Site::renamed();
-    site.apply(&older);
-    site.pass(2_000);
-    site.connect("0.6", &older);
-    site.pass(SETTLE_MS);
-    assert!(!site.view(OLD).paused);
-    site.stop("0.6");
-    site.pass(1_000);
-    assert!(site.view(OLD).paused);
 }
 
 #[test]

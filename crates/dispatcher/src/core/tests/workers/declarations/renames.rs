@@ -1,0 +1,188 @@
+//! The ticks of a schedule while a deployment renames it.
+
+use proto::level::SEVENTH;
+use proto::schedule::Misfire;
+use task_engine::testing::workers::KIND;
+
+use super::{Code, NEW, OLD, SETTLE_MS, Site, code, pause};
+
+#[test]
+fn a_rename_and_its_rollback_neither_repeat_nor_drop_a_tick() {
+    // The tick at 15 s comes before the connection, before the request that applies the schedule, or after both.
+    for delay_ms in (3_000..4_400).step_by(100) {
+        let mut site = Site::deployed();
+        site.pass(delay_ms);
+        for (old, new, name, omitted) in [("v1", "v2", NEW, OLD), ("v2", "v1", OLD, NEW)] {
+            site.stop(old);
+            site.connect(new, &code(&[name]));
+            site.pass(700);
+            site.apply(&code(&[name]));
+            site.pass(14_300);
+            assert!(site.view(omitted).paused && !site.view(name).paused);
+            let report = format!("schedule {omitted} is paused because the app shop no longer declares it");
+            assert_eq!(site.reports(), [report]);
+        }
+        site.assert_each_tick_ran_once();
+    }
+}
+
+#[test]
+fn a_tick_between_the_requests_that_apply_several_schedules_runs_once() {
+    let mut site = Site::deployed();
+    for (old, new, name) in [("v1", "v2", NEW), ("v2", "v1", OLD)] {
+        site.stop(old);
+        site.connect(new, &code(&[name, "shop-pending"]));
+        site.apply(&code(&[name]));
+        site.pass(15_000);
+    }
+    site.assert_each_tick_ran_once();
+}
+
+#[test]
+fn a_rename_that_changes_the_task_switches_all_schedules_at_one_tick() {
+    let version = |kind, schedules| {
+        let other = if kind == KIND { "shop.mail" } else { KIND };
+        Code { kind, ..code(schedules) }.with_app(|app| app.other_kinds.push(other.to_owned()))
+    };
+    // The tick at 15 s comes before, between or after the two requests.
+    for delay_ms in (3_000..5_400).step_by(200) {
+        let mut site = Site::deployed();
+        site.pass(delay_ms);
+        site.stop("v1");
+        site.connect("v2", &version("shop.mail", &[NEW, "shop-yearly"]));
+        site.apply(&version("shop.mail", &[NEW]));
+        site.pass(1_000);
+        site.cron = "@yearly";
+        site.apply(&version("shop.mail", &["shop-yearly"]));
+        site.pass(15_000);
+        assert!(site.view(OLD).paused);
+
+        // The rollback resumes one schedule, and adds another after a tick.
+        site.stop("v2");
+        site.connect("v1", &version(KIND, &[OLD, "shop-annual"]));
+        site.pass(6_000);
+        site.apply(&version(KIND, &["shop-annual"]));
+        site.pass(15_000);
+        assert!(site.view(NEW).paused);
+        site.assert_each_tick_ran_once();
+    }
+}
+
+#[test]
+fn a_first_deployment_loses_no_tick_while_a_schedule_is_missing() {
+    let mut site = Site::at_level(SEVENTH);
+    site.connect("v1", &code(&[NEW, "shop-rejected"]));
+    site.apply(&code(&[NEW]));
+    site.pass(30_000);
+    site.assert_each_tick_ran_once();
+}
+
+#[test]
+fn a_staged_schedule_runs_the_ticks_that_no_omitted_one_runs() {
+    let cases: [fn(&mut Site) -> &'static str; 3] = [
+        |site| {
+            site.execute(pause());
+            KIND
+        },
+        |site| {
+            site.cron = "@yearly";
+            site.apply(&code(&[OLD]));
+            KIND
+        },
+        // No worker would start the runs of the omitted schedule.
+        |_| "shop.mail",
+    ];
+    for prepare in cases {
+        let mut site = Site::deployed();
+        let kind = prepare(&mut site);
+        site.stop("v1");
+        site.cron = "*/5 * * * * *";
+        site.connect("v2", &Code { kind, ..code(&[NEW, "shop-pending"]) });
+        site.apply(&Code { kind, ..code(&[NEW]) });
+        site.pass(10_000);
+        assert_eq!(site.view(NEW).counts.tasks, 2);
+    }
+}
+
+#[test]
+fn no_event_during_a_rename_repeats_or_drops_a_tick() {
+    let events: [fn(&mut Site); 4] = [
+        |site| site.leader.fail_over(),
+        |site| drop(site.workers.remove("v2")),
+        |site| site.stop("v2"),
+        // This version is complete, so it causes the pause while the schedule is staged for the other one.
+        |site| site.start("v3", &code(&[NEW])),
+    ];
+    for event in events {
+        for delay_ms in [1_000, 4_900, 5_000, 9_900] {
+            let mut site = Site::deployed();
+            site.stop("v1");
+            site.connect("v2", &code(&[NEW, "shop-pending"]));
+            site.apply(&code(&[NEW]));
+            site.pass(delay_ms);
+            event(&mut site);
+            site.pass(SETTLE_MS);
+            site.assert_each_tick_ran_once();
+        }
+    }
+}
+
+#[test]
+fn a_schedule_with_another_task_or_time_does_not_stand_in_for_a_pending_replacement() {
+    for (kind, cron) in [("shop.mail", "*/5 * * * * *"), (KIND, "@yearly")] {
+        let mut site = Site::deployed();
+        site.stop("v1");
+        site.connect("v2", &code(&[NEW, "shop-other"]));
+        site.cron = cron;
+        site.apply(&Code { kind, ..code(&["shop-other"]) });
+        site.pass(SETTLE_MS);
+        site.assert_only_reported(OLD);
+    }
+}
+
+#[test]
+fn a_rename_shortly_after_a_leader_change_repeats_no_tick() {
+    for delay_ms in [0, 3_000, 20_000] {
+        let mut site = Site::deployed();
+        site.stop("v1");
+        site.leader.fail_over();
+        site.pass(delay_ms);
+        site.start("v2", &code(&[NEW]));
+        site.pass(SETTLE_MS);
+        assert!(site.view(OLD).paused);
+        site.assert_each_tick_ran_once();
+    }
+}
+
+#[test]
+fn a_deferred_tick_runs_before_it_becomes_late() {
+    for misfire_grace_ms in [1_000, 15_000] {
+        let mut site = Site { misfire: Misfire::Skip, misfire_grace_ms, ..Site::at_level(SEVENTH) };
+        site.start("v1", &code(&[OLD]));
+        site.start("v2", &code(&[]));
+        site.pass(10_000);
+        let slow = site.workers.remove("v1").unwrap();
+        site.leader.fail_over();
+        site.pass(25_000);
+        site.workers.insert("v1", slow);
+        site.pass(SETTLE_MS);
+        site.assert_each_tick_ran_once();
+    }
+}
+
+#[test]
+fn a_renamed_schedule_skips_no_tick_for_another_omitted_one() {
+    let mut site = Site::at_level(SEVENTH);
+    site.connect("v1", &code(&[OLD, "shop-other"]));
+    site.apply(&code(&[OLD]));
+    site.cron = "0-59/5 * * * * *";
+    site.apply(&code(&["shop-other"]));
+    site.pass(SETTLE_MS);
+    site.stop("v1");
+    site.cron = "*/5 * * * * *";
+    site.connect("v2", &code(&[NEW, "shop-pending"]));
+    site.apply(&code(&[NEW]));
+    site.pass(SETTLE_MS);
+    let count = |name| site.view(name).counts.tasks;
+    assert_eq!(count(OLD) + count(NEW), count("shop-other"));
+}
