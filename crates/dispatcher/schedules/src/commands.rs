@@ -150,11 +150,7 @@ impl Schedules {
                 format!("the limit of {SCHEDULES_MAX} schedules has been reached; remove a schedule first"),
             ));
         }
-        if engine.db().get(TaskId::from_u128(key)).is_some() {
-            return Err(invalid(
-                "the storage key for this schedule name conflicts with a task ID; use another name",
-            ));
-        }
+        engine.check_storage_key(key)?;
         engine.admit_definition(room, schedule_bytes(&new.spec))?;
         if before {
             // Due ticks become tasks while there is room.

@@ -44,8 +44,8 @@ pub use record::{
     Account, BackfillRecord, DECISION_ENTRY, Declaration, EndCause, Fingerprint, INHERITED_ENTRY, Meta,
     NodeRecord, Owner, PAYLOAD_ENTRIES, Polling, REGISTERED_ENTRIES, Restarted, Returned, Revocation,
     RunRecord, Schedule, ScheduleProgress, Spared, Suspicion, Task, Transition, Unreadable, backfill_task,
-    boot_task, has_own_hook, hook_key, hook_of, hook_task, node_key, output_sizes, quota_bytes, record_bytes,
-    references_in, rules_bytes, schedule_key, tick_task, unique_key,
+    boot_task, has_own_hook, hook_key, hook_of, hook_task, node_key, output_sizes, quota_bytes, quota_key,
+    record_bytes, references_in, rules_bytes, schedule_key, tick_task, unique_key,
 };
 
 mod database;

@@ -43,8 +43,10 @@ pub use self::fingerprint::Fingerprint;
 pub(crate) use self::fingerprint::OwnerDigest;
 pub(crate) use self::hook::needs_hook;
 pub use self::hook::{has_own_hook, hook_key, hook_of};
-pub use self::keys::{backfill_task, boot_task, hook_task, node_key, schedule_key, tick_task, unique_key};
-pub(crate) use self::keys::{configured_key, key_alias, key_key, next_key, pause_key, quota_key};
+pub use self::keys::{
+    backfill_task, boot_task, hook_task, node_key, quota_key, schedule_key, tick_task, unique_key,
+};
+pub(crate) use self::keys::{configured_key, key_alias, key_key, next_key, pause_key};
 pub use self::meta::{Meta, Revocation};
 pub use self::output::output_sizes;
 pub(crate) use self::page::Page;

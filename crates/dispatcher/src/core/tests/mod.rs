@@ -9,6 +9,7 @@ mod retention;
 mod runs;
 mod simulation;
 mod stalls;
+mod storage_keys;
 mod workers;
 
 use lifecycle::Progress;

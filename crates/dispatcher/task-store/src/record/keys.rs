@@ -33,7 +33,7 @@ pub(crate) fn configured_key() -> u128 {
 }
 
 /// Returns the log key of a kind's quota.
-pub(crate) fn quota_key(kind: &str) -> u128 {
+pub fn quota_key(kind: &str) -> u128 {
     digest("taskd quota", &[kind.as_bytes()])
 }
 
