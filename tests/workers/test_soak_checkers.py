@@ -201,9 +201,9 @@ def test_a_log_must_have_its_lines_in_order() -> None:
 
 def test_gaps_must_be_rare() -> None:
     for name in ("stream", "log"):
-        readers = {f"{name} readers": 200}
-        assert not rules(streams.check_shares(readers | {f"incomplete {name}s": 10}))
-        assert rules(streams.check_shares(readers | {f"incomplete {name}s": 11})) == {"Incomplete"}
+        readers = {f"{name} readers": 400}
+        assert not rules(streams.check_shares(readers | {f"incomplete {name}s": 20}))
+        assert rules(streams.check_shares(readers | {f"incomplete {name}s": 21})) == {"Incomplete"}
 
 
 def test_parked_workflows_must_pass_on_each_result_once() -> None:

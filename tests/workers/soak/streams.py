@@ -28,10 +28,10 @@ HOP_BYTES_MAX = 4_000
 # The time after which the reader of a log tries the next node.
 SILENCE_S = 10
 # The permitted share of readers that miss a part of a successful attempt. That requires a coincidence, such
-# as a worker that is killed just before the leader, or a reader that is cut off until the task is purged.
+# as a lost attempt that succeeds late, or a reader that is cut off until the task is purged.
 INCOMPLETE_SHARE_MAX = 0.05
-# Fewer readers are too small a sample.
-READERS_MIN = 120
+# Fewer readers are too small a sample, because one fault affects up to eight.
+READERS_MIN = 360
 
 
 def check_stream(id: str, events: Sequence[Any], written: Written) -> Report:
