@@ -19,7 +19,7 @@
 //! - every stop, at random moments within faults, ends within 5 s and leaves no process;
 //! - every acknowledged task becomes final, and no two attempts of one overlap.
 
-#![allow(rustdoc::private_intra_doc_links, reason = "each suite's overview links to its private modules")]
+#![expect(rustdoc::private_intra_doc_links, reason = "each suite's overview links to its private modules")]
 
 mod act;
 pub mod archive;
