@@ -7,13 +7,13 @@
 //! A schedule is reviewed before each of its ticks, so that a rename neither repeats nor drops a tick. A
 //! background scan finds the changes between ticks.
 //!
-//! Workers apply schedules one at a time, so an omitted one keeps running until all added ones are in effect, or
-//! one that differs only in its name. Meanwhile, the added ones are *staged*.
+//! Workers apply schedules one at a time, so an omitted one keeps running until all added ones are in effect,
+//! or one that differs only in its name. Meanwhile, the added ones are *staged*.
 //!
-//! A new leader cannot pause a schedule until all workers have had time to reconnect. It defers the schedule's
-//! ticks instead, as long as they do not become late.
+//! A new leader cannot pause a schedule until all workers have had time to reconnect. Meanwhile, the schedule
+//! skips the ticks that an identical one runs. Without an identical one, it defers its next tick.
 //!
-//! **Invariant:** a staged schedule skips a tick only if an omitted one has created a task for that tick.
+//! **Invariant:** a schedule skips a tick only if its predecessor or replacement has created a task for it.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ use crate::{Loaded, Schedules};
 /// schedules in this time, so one that is still missing has probably been rejected.
 const STAGED_MS: u64 = 10_000;
 
-/// The time before the end of its misfire grace period at which a deferred tick runs, in milliseconds.
+/// A deferred tick runs this many milliseconds before it would be late, or the next one would be due.
 const DEFERRAL_MARGIN_MS: u64 = 10_000;
 
 /// Number of undeclared schedules that the status names. `taskd schedule list` shows all.
@@ -171,22 +171,48 @@ impl Schedules {
         Some((tick_ms, predecessors.into_iter().map(Schedule::key).collect()))
     }
 
-    /// Returns true if a schedule's due tick has to wait until the leader knows whether to pause the schedule.
-    pub(crate) fn defers_tick(&self, engine: &Engine, now: Now, key: u128) -> bool {
-        let Some((schedule, loaded)) = engine.db().schedule_at(key).zip(self.loaded.get(&key)) else {
-            return false;
-        };
+    /// Handles the due ticks of a schedule that the leader would pause if it knew all workers. Returns true if
+    /// the next tick is deferred.
+    pub(crate) fn withhold_ticks(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        key: u128,
+        room: &mut u64,
+    ) -> bool {
+        while let Some((tick_ms, app)) = self.doubtful_tick(engine, now, key) {
+            let Some((old, loaded)) = engine.db().schedule_at(key).zip(self.loaded.get(&key)) else { break };
+            let Some(new) = self.renamed(engine, old, app, tick_ms) else {
+                let late_ms = tick_ms.saturating_add(old.spec.misfire_grace_ms);
+                let end_ms = loaded.ticks.next_after(tick_ms).map_or(late_ms, |next| next.min(late_ms));
+                return now.wall_ms.saturating_add(DEFERRAL_MARGIN_MS) < end_ms;
+            };
+            let task = tick_task(new.id, tick_ms);
+            self.flush_ticks(engine, now, new.key(), room);
+            if engine.db().state_of(task).is_none() {
+                break;
+            }
+            engine.change_schedule(key, |schedule| schedule.progress.skip_until(tick_ms));
+            self.arm(engine, now, key);
+        }
+        false
+    }
+
+    /// Returns the due tick of such a schedule, and the declaration that omits the schedule.
+    fn doubtful_tick<'a>(
+        &self,
+        engine: &'a Engine,
+        now: Now,
+        key: u128,
+    ) -> Option<(u64, &'a AppDeclaration)> {
+        let (schedule, loaded) = engine.db().schedule_at(key).zip(self.loaded.get(&key))?;
         // The ticks for which an earlier leader has created tasks must be recorded before a pause.
-        let Some(tick_ms) = loaded.next_ms.filter(|ms| (loaded.due_until_ms + 1..=now.wall_ms).contains(ms))
-        else {
-            return false;
-        };
-        now.wall_ms - tick_ms + DEFERRAL_MARGIN_MS < schedule.spec.misfire_grace_ms
-            && !loaded.knows_workers(engine, now)
-            && matches!(
-                evidence::about(engine, now, schedule),
-                Evidence::Omitted(omission) if self.is_obsolete(engine, now, schedule, &omission)
-            )
+        let tick_ms = loaded.next_ms.filter(|ms| *ms > loaded.due_until_ms && *ms <= now.wall_ms)?;
+        if loaded.knows_workers(engine, now) {
+            return None;
+        }
+        let Evidence::Omitted(omission) = evidence::about(engine, now, schedule) else { return None };
+        self.is_obsolete(engine, now, schedule, &omission).then_some((tick_ms, omission.successor?.app))
     }
 
     /// Reviews a schedule that a request has applied. `is_new` is true if the request has created it.
@@ -304,8 +330,19 @@ impl Schedules {
     /// Returns true if the schedule that replaces `old`, if `app` has one, is in effect for a tick of `old`.
     fn is_superseded(&self, engine: &Engine, old: &Schedule, app: &AppDeclaration, tick_ms: u64) -> bool {
         // A missing schedule may be the replacement, unless another one is identical.
+        self.are_all_in_effect(engine, app, tick_ms) || self.renamed(engine, old, app, tick_ms).is_some()
+    }
+
+    /// Returns an active schedule of `app` that differs from `old` only in its name.
+    fn renamed<'a>(
+        &self,
+        engine: &'a Engine,
+        old: &Schedule,
+        app: &AppDeclaration,
+        tick_ms: u64,
+    ) -> Option<&'a Schedule> {
         let mut applied = app.schedules.iter().filter_map(|name| self.in_effect(engine, name, tick_ms));
-        self.are_all_in_effect(engine, app, tick_ms) || applied.any(|new| !new.paused && new.spec == old.spec)
+        applied.find(|new| !new.paused && new.spec == old.spec)
     }
 
     fn are_all_in_effect(&self, engine: &Engine, app: &AppDeclaration, tick_ms: u64) -> bool {

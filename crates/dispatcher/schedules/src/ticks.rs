@@ -99,7 +99,7 @@ impl Schedules {
         {
             self.review_declaration(engine, now, key, room);
             self.skip_while_staged(engine, now, key, room);
-            if self.defers_tick(engine, now, key) {
+            if self.withhold_ticks(engine, now, key, room) {
                 self.set_tick(key, Some(now.at + TRY_AGAIN));
             } else if self.decide(engine, now, key, room, &mut budget) == Turn::More {
                 again.push(key);

@@ -228,8 +228,8 @@ impl Core {
         Ok(Step { problems, more })
     }
 
-    /// Sets the quotas of the configuration, and removes those that it no longer has. Returns a message for each quota for which
-    /// there is no room.
+    /// Sets the quotas of the configuration, and removes those that it no longer has. Returns a message for each quota that
+    /// cannot be stored.
     fn configure_quotas(&mut self, planned: &BTreeMap<String, Quota>) -> Vec<String> {
         let settings = self.db().settings();
         let has =

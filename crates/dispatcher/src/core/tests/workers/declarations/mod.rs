@@ -237,7 +237,7 @@ fn both_schedules_run_until_the_last_declaring_worker_has_left_or_lost_its_lease
 #[test]
 fn a_leader_change_pauses_nothing_and_keeps_the_reason_for_a_pause() {
     let mut site = Site::deployed();
-    site.start("v2", &code(&[NEW]));
+    site.start("v2", &code(&[]));
     site.leader.fail_over();
     let slow = site.workers.remove("v1").unwrap();
     site.pass(20_000);

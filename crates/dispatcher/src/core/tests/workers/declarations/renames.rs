@@ -142,31 +142,54 @@ fn a_schedule_with_another_task_or_time_does_not_stand_in_for_a_pending_replacem
 
 #[test]
 fn a_rename_shortly_after_a_leader_change_repeats_no_tick() {
-    for delay_ms in [0, 3_000, 20_000] {
-        let mut site = Site::deployed();
-        site.stop("v1");
-        site.leader.fail_over();
-        site.pass(delay_ms);
-        site.start("v2", &code(&[NEW]));
-        site.pass(SETTLE_MS);
-        assert!(site.view(OLD).paused);
-        site.assert_each_tick_ran_once();
+    let events: [fn(&mut Site); 3] = [|_| {}, |site| site.leader.fail_over(), |site| site.execute(pause())];
+    for event in events {
+        for delay_ms in [0, 3_000, 15_000] {
+            let mut site = Site::deployed();
+            site.stop("v1");
+            site.leader.fail_over();
+            site.pass(delay_ms);
+            site.start("v2", &code(&[NEW]));
+            site.pass(11_000);
+            event(&mut site);
+            site.pass(SETTLE_MS);
+            assert!(site.view(OLD).paused);
+            site.assert_each_tick_ran_once();
+        }
     }
 }
 
 #[test]
-fn a_deferred_tick_runs_before_it_becomes_late() {
-    for misfire_grace_ms in [1_000, 15_000] {
-        let mut site = Site { misfire: Misfire::Skip, misfire_grace_ms, ..Site::at_level(SEVENTH) };
-        site.start("v1", &code(&[OLD]));
-        site.start("v2", &code(&[]));
-        site.pass(10_000);
-        let slow = site.workers.remove("v1").unwrap();
-        site.leader.fail_over();
-        site.pass(25_000);
-        site.workers.insert("v1", slow);
-        site.pass(SETTLE_MS);
-        site.assert_each_tick_ran_once();
+fn a_new_leader_defers_the_tick_of_a_schedule_that_was_renamed_and_changed() {
+    let mut site = Site { cron: "* * * * *", ..Site::at_level(SEVENTH) };
+    site.start("v1", &code(&[OLD]));
+    site.pass(50_000);
+    site.stop("v1");
+    site.leader.fail_over();
+    site.cron = "0 * * * * *";
+    site.start("v2", &code(&[NEW]));
+    site.pass(SETTLE_MS);
+    assert!(site.view(OLD).paused);
+    assert_eq!(site.ticks(), [60_000]);
+}
+
+#[test]
+fn no_tick_is_lost_while_a_new_leader_waits_for_the_declaring_worker() {
+    for (cron, period_ms) in [("* * * * *", 60_000), ("*/5 * * * * *", 5_000)] {
+        for misfire_grace_ms in [1_000, 15_000, 60_000] {
+            let mut site = Site { cron, misfire: Misfire::Skip, misfire_grace_ms, ..Site::at_level(SEVENTH) };
+            site.start("v1", &code(&[OLD]));
+            site.start("v2", &code(&[]));
+            site.pass(55_000);
+            let slow = site.workers.remove("v1").unwrap();
+            site.leader.fail_over();
+            site.pass(25_000);
+            // Accumulated ticks would overlap each other.
+            assert!(site.view(OLD).counts.tasks + 1 >= site.leader.ms / period_ms);
+            site.workers.insert("v1", slow);
+            site.pass(SETTLE_MS);
+            assert_eq!(site.view(OLD).counts.tasks, site.leader.ms / period_ms);
+        }
     }
 }
 
