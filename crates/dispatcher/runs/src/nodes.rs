@@ -158,8 +158,7 @@ impl Runs {
         let roster = &self.roster;
         let members =
             engine.fleet().iter().filter(|(_, runner)| runner.member.is_some()).map(|(node, _)| node.clone());
-        let absent: Vec<NodeId> =
-            engine.settings().absent.borrow().iter().map(|it| it.node.clone()).collect();
+        let absent: Vec<NodeId> = engine.settings().absent.get().iter().map(|it| it.node.clone()).collect();
         let all: BTreeSet<NodeId> = members.chain(absent).chain(roster.profiles.keys().cloned()).collect();
         if !engine.fleet().knows_members(now.at) {
             return Err("the leader has just been elected, and is waiting for the list of nodes".to_owned());
@@ -197,7 +196,7 @@ impl Runs {
             || roster.missing_since_ms.get(node).is_some_and(|ms| now_ms.saturating_sub(*ms) >= MISSING_MS);
         is_settled
             && engine.fleet().get(node).is_none_or(|runner| runner.member.is_none())
-            && !engine.settings().absent.borrow().iter().any(|it| it.node == *node)
+            && !engine.settings().absent.get().iter().any(|it| it.node == *node)
     }
 
     /// Returns true if two consecutive scans have found a node removed. A node that rejoins can seem so for one turn.
@@ -238,7 +237,7 @@ impl Runs {
             .into_iter()
             .filter_map(|node| self.scan_node(engine, now, &node).map(|it| (node, it)))
             .collect();
-        self.roster.listed = engine.settings().absent.borrow().iter().map(|it| it.node.clone()).collect();
+        self.roster.listed = engine.settings().absent.get().iter().map(|it| it.node.clone()).collect();
         for (id, since_ms) in std::mem::take(&mut self.roster.pinned) {
             self.scan_pinned(engine, now, id, since_ms);
         }
@@ -270,7 +269,7 @@ impl Runs {
             return None;
         }
         let was_stopped =
-            engine.settings().absent.borrow().iter().find(|it| it.node == *node).map(|it| it.stopped);
+            engine.settings().absent.get().iter().find(|it| it.node == *node).map(|it| it.stopped);
         match (member.is_some(), was_stopped) {
             (false, None | Some(true)) => None,
             _ if engine.db().settings().drain(node).is_some() => None,

@@ -3,7 +3,6 @@
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::search::Conditions;
 use proto::value::{Inventory, Reference, StoredValue, UploadStep};
-use task_engine::testing::levels;
 use task_engine::testing::values::{begin, reference, task_with};
 
 use super::*;
@@ -11,7 +10,7 @@ use crate::ValueLimits;
 
 async fn leader(log: &MemoryLog, level: u32) -> Term {
     lead_with(log, TokioClock::start(), 1, &[], |config| {
-        config.levels = levels(level);
+        config.levels = watch::channel(Arc::new(Levels { cluster: level, members: Vec::new() })).1;
         config.values = Some(ValueLimits { bytes_max: 1 << 30, retention_age: Duration::ZERO });
         config.retention.age = Duration::from_secs(5);
     })

@@ -252,7 +252,7 @@ impl Engine {
     /// # Errors
     /// The cluster's level is too low; see [`Feature::require`].
     pub fn require(&self, feature: Feature) -> Result<(), ApiError> {
-        feature.require(&self.settings.levels.borrow())
+        feature.require(&self.settings.levels.get())
     }
 
     /// Updates the state with the current members of the cluster.
@@ -323,7 +323,7 @@ impl Engine {
 
     /// Returns true if all members support `feature`.
     pub fn has_feature(&self, feature: Feature) -> bool {
-        feature.is_available_at(self.settings.levels.borrow().cluster)
+        feature.is_available_at(self.settings.levels.get().cluster)
     }
 
     /// Frees the events that the engine has read and that precede `cursor`, the position of the slowest other reader.

@@ -1,6 +1,5 @@
 //! The engine's settings.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use failpoints::Failpoints;
@@ -11,7 +10,8 @@ use proto::status::AbsentNode;
 use proto::task::TaskSpec;
 use proto::value::{REFERENCE_BYTES_MAX, Reference};
 use task_store::Retention;
-use tokio::sync::watch;
+
+use crate::Latest;
 
 /// The options on which decisions depend, and the token that identifies this term of leadership.
 #[derive(Clone, Debug)]
@@ -41,9 +41,9 @@ pub struct Settings {
     /// The default failure hook.
     pub on_failure: OnFailure,
     /// The feature levels of the cluster and its members.
-    pub levels: watch::Receiver<Arc<Levels>>,
+    pub levels: Latest<Levels>,
     /// The known nodes that are not members.
-    pub absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
+    pub absent: Latest<Vec<AbsentNode>>,
     /// Whether a step that reboots its node waits for a call of `decide_reboot`.
     pub guards_reboots: bool,
     /// The setting of the wall clock that has passed the comparison with ZooKeeper's.
@@ -59,7 +59,7 @@ const RESERVE_BYTES: usize = 1024 * 1024;
 impl Settings {
     /// Returns true if the leader has storage for large values, and all members support them.
     pub fn stores_values(&self) -> bool {
-        self.values.is_some() && Feature::LargeValues.is_available_at(self.levels.borrow().cluster)
+        self.values.is_some() && Feature::LargeValues.is_available_at(self.levels.get().cluster)
     }
 
     /// Returns the bytes by which a history and the inputs of a task may exceed their limits.

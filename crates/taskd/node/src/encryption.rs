@@ -372,8 +372,9 @@ impl Encryption {
 
     /// Describes the encryption for `taskd cluster status`.
     pub(crate) fn status(&self, now_ms: u64) -> EncryptionStatus {
+        let step = self.settings.borrow().step;
         EncryptionStatus {
-            step: self.settings.borrow().step.map(|step| step.name().to_owned()),
+            step: step.map(|step| step.name().to_owned()),
             expires_ms: self.expires_ms(),
             unencrypted: self.network.unencrypted(),
             http_expires_ms: self.http_expires_ms(),

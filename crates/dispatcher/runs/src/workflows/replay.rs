@@ -142,7 +142,7 @@ fn changes(engine: &Engine, history: &History<'_>, seen: Option<u32>, retained: 
         values: registrations().flat_map(|it| it.values.clone()).collect(),
         cleanups: registrations().flat_map(|it| &it.cleanups).map(|it| it.name.clone()).collect(),
         steps: steps.map(|step| replayed(engine, &step)).collect(),
-        level: Some(engine.settings().levels.borrow().cluster),
+        level: Some(engine.settings().levels.get().cluster),
         started_ms: record.restarted.map(|it| it.at_ms).or(record.began_ms).or(Some(run.submitted_ms)),
         unread_signals: signals::arrivals(engine.db(), run.id())
             .map(|(name, at)| (name.to_owned(), at))

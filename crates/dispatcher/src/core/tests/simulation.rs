@@ -21,7 +21,6 @@ mod steps;
 mod tolerance;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use attempts::Fence;
@@ -141,8 +140,8 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now,
         // The placement model orders by rank alone.
         priority_overtakes_max: 0,
         on_failure: crate::OnFailure { command: None, retries: 0 },
-        levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: setup.level, members: Vec::new() })).1,
-        absent: tokio::sync::watch::channel(Default::default()).1,
+        levels: task_engine::testing::levels(setup.level),
+        absent: task_engine::Latest::constant(Vec::new()),
         guards_reboots: false,
         verified_clock: Default::default(),
         failpoints: Failpoints::none(),

@@ -19,7 +19,7 @@ use super::Engine;
 impl Engine {
     /// Returns true if the node runs a release that accepts the start of an attempt that has finished there, without running it.
     pub fn reuses_outcomes(&self, node: &NodeId) -> bool {
-        let levels = self.settings.levels.borrow();
+        let levels = self.settings.levels.get();
         let mut of_node = levels.members.iter().filter(|member| member.node == *node);
         of_node.any(|member| !Feature::ReusedIds.is_available_at(member.level))
     }

@@ -29,7 +29,7 @@ impl Engine {
         {
             return None;
         }
-        let listing = Listing::of(beat, runner, &self.settings.levels.borrow());
+        let listing = Listing::of(beat, runner, &self.settings.levels.get());
         let mut unlisted = unconfirmed::unlisted(beat, &self.attempts);
         let wait = listing.outcome_wait();
         for attempt in self.fleet.end_revocation(node, &unlisted, wait, now.at).unwrap_or_default() {

@@ -19,7 +19,6 @@ mod turn;
 pub mod values;
 pub mod workers;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use attempts::Attempts;
@@ -28,10 +27,9 @@ use proto::level::Levels;
 use proto::status::LogStatus;
 use proto::{ClusterId, Epoch, FencingToken};
 use task_store::{Database, Retention};
-use tokio::sync::watch;
 
 use super::Engine;
-use crate::{Fences, Now, Settings, StartConditions, Workers};
+use crate::{Fences, Latest, Now, Settings, StartConditions, Workers};
 
 pub use coord::log::Change;
 
@@ -91,8 +89,8 @@ pub fn settings() -> Settings {
         priority_ageing: Duration::from_secs(60),
         priority_overtakes_max: 1,
         on_failure: Default::default(),
-        levels: watch::channel(Default::default()).1,
-        absent: watch::channel(Default::default()).1,
+        levels: Latest::constant(Levels::default()),
+        absent: Latest::constant(Vec::new()),
         guards_reboots: false,
         verified_clock: Default::default(),
         failpoints: failpoints::Failpoints::none(),
@@ -100,8 +98,8 @@ pub fn settings() -> Settings {
 }
 
 /// Returns the value of [`Settings::levels`] for a cluster at this feature level.
-pub fn levels(cluster: u32) -> watch::Receiver<Arc<Levels>> {
-    watch::channel(Arc::new(Levels { cluster, members: Vec::new() })).1
+pub fn levels(cluster: u32) -> Latest<Levels> {
+    Latest::constant(Levels { cluster, members: Vec::new() })
 }
 
 /// Gives the core a log of this size, with the default proportion of reserve.

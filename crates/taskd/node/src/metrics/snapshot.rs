@@ -101,7 +101,8 @@ impl Snapshot {
             gauges.extend(led.into_iter().flat_map(|led| of_leader(&led, absent)));
             gauges.extend(notices);
             gauges.extend(ensemble::gauges(&sources.zookeeper.status().unwrap_or_default()));
-            let stalls = sources.progress.stalls(&published, sources.leader_stalls.borrow().clone());
+            let leader_stalls = sources.leader_stalls.borrow().clone();
+            let stalls = sources.progress.stalls(&published, leader_stalls);
             gauges.extend(of_stalls(&stalls, sample.as_ref().map(|sample| &sample.log)));
         }
         Self { dispatches: dispatcher.is_some(), gauges, stalled_schedules }

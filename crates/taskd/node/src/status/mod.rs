@@ -173,7 +173,8 @@ impl Reporter {
             input.fences = sample.fences;
             members::merge_operator_settings(&mut input, sample.operations);
         }
-        input.stalls = self.progress.stalls(&published, self.stalls.borrow().clone());
+        let leader_stalls = self.stalls.borrow().clone();
+        input.stalls = self.progress.stalls(&published, leader_stalls);
         if let Some(failure) = &mut input.stalls.coordination {
             failure.error = self.name_servers(&failure.error);
         }

@@ -367,7 +367,8 @@ impl Supervisor {
             });
             tokio::select! {
                 () = stop.cancelled(), if self.no_stop_begun() => {
-                    self.stop_requested(*on_stop.borrow());
+                    let policy = *on_stop.borrow();
+                    self.stop_requested(policy);
                 }
                 Some(done) = self.transitions.join_next_with_id() => self.returned(done),
                 () = view_changed(&mut self.view) => {}
@@ -384,8 +385,9 @@ impl Supervisor {
             self.publish_leader_hint();
             self.publish_pending();
             self.check_components();
-            self.stop_leaving_tasks(*on_stop.borrow());
-            self.advance_drain(*on_stop.borrow());
+            let policy = *on_stop.borrow();
+            self.stop_leaving_tasks(policy);
+            self.advance_drain(policy);
             self.advance_application_stop();
             self.advance_handover();
             self.advance_stop();

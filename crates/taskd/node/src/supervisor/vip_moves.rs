@@ -1,6 +1,7 @@
 //! Moves of virtual IPs, which every node detects and the leader adds to the change feed.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use proto::NodeId;
 use proto::vip::{LocalPhase, ServiceName};
@@ -62,8 +63,7 @@ impl Supervisor {
     /// Detects moves of virtual IPs, and reports them to the dispatcher if this node leads.
     pub(super) fn report_vip_moves(&mut self) {
         let Slot::Running(vips) = &self.vips else { return };
-        let view = vips.handle().view();
-        let view = view.borrow();
+        let view = Arc::clone(&vips.handle().view().borrow());
         self.vip_moves.notice(&view);
         let Slot::Running(dispatching) = &self.dispatcher else { return };
         let since_ms = view.as_of_ms.saturating_sub(UNREPORTED_MS_MAX);
@@ -77,8 +77,6 @@ impl Supervisor {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use proto::Incarnation;
     use proto::vip::{Backend, LocalService, NodeReport};
 

@@ -43,7 +43,7 @@ impl SimulatedCluster {
             level: if machine.old { 2 } else { THIRD },
         });
         let levels = Levels { cluster: self.setup.level, members: members.collect() };
-        self.core.engine.internals().settings.levels = tokio::sync::watch::channel(Arc::new(levels)).1;
+        self.core.engine.internals().settings.levels = task_engine::Latest::constant(levels);
     }
 
     /// Reconnects a node, and breaks or repairs the link for the leader's calls.

@@ -1,7 +1,6 @@
 //! A leader with its log and its nodes. Only the leader's state exists; each test decides what runs on the nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use coord::log::Change;
@@ -13,11 +12,10 @@ use proto::status::AbsentNode;
 use proto::task::{AttemptEnd, TaskSpec};
 use proto::{AttemptId, Grant, Incarnation, NodeId, TaskId};
 use task_store::Database;
-use tokio::sync::watch;
 
 use super::turn::{self, LeaderCore};
 use super::{Log, at, levels, settings};
-use crate::{Now, Settings};
+use crate::{Latest, Now, Settings};
 
 /// The incarnation of every node.
 pub const INCARNATION: Incarnation = Incarnation::from_u128(1);
@@ -147,13 +145,13 @@ impl<C: LeaderCore> Cluster<C> {
         let node = self.nodes[index].id.clone();
         let absent =
             is_absent.then(|| AbsentNode { node, address: String::new(), since_ms: self.ms, stopped: false });
-        self.core.engine_mut().settings.absent = watch::channel(Arc::new(Vec::from_iter(absent))).1;
+        self.core.engine_mut().settings.absent = Latest::constant(Vec::from_iter(absent));
         self.members();
     }
 
     /// Removes the absent nodes from the cluster, as `taskd node forget` does.
     pub fn remove_absent_nodes(&mut self) {
-        self.core.engine_mut().settings.absent = watch::channel(Arc::default()).1;
+        self.core.engine_mut().settings.absent = Latest::constant(Vec::new());
     }
 
     /// Sends a node's heartbeat.

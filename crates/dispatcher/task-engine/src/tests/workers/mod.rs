@@ -226,8 +226,7 @@ fn unsuitable_tasks_and_old_clusters_are_rejected() {
     assert!(rejection(&mut Leader::new(), command).contains("do not run commands"));
     assert!(rejection(&mut Leader::new(), binary).contains("UTF-8"));
 
-    let mut old =
-        Leader::with(|settings| settings.levels = tokio::sync::watch::channel(Default::default()).1);
+    let mut old = Leader::with(|settings| settings.levels = crate::Latest::constant(Default::default()));
     assert!(rejection(&mut old, task(&[])).contains("feature level 3"));
     assert!(old.send(&mut Worker::new("w", 1)).is_err_and(|error| error.message.contains("feature level 3")));
 }

@@ -7,6 +7,7 @@ mod deadlines;
 mod decision_slots;
 mod endings;
 mod fixture;
+mod levels;
 mod load;
 mod messages;
 mod on_call;
