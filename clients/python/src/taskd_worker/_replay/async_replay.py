@@ -91,6 +91,9 @@ class AsyncReplay(Replay):
         finally:
             replaying.reset(token)
             self._restore_tracer(tracer)
+            self._main = self._result = self._error = None
+            self._receivers.clear()
+            super().discard()
 
     async def until_all(self, names: Collection[str]) -> None:
         """Returns when the steps have finished."""

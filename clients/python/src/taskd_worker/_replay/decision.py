@@ -65,6 +65,10 @@ class Decision:
         self._rejections: dict[str, deque[str]] = {}
         self.begin()
 
+    def release(self) -> None:
+        """Drops the payloads and the result. The dictionary that `fields` has returned stays intact."""
+        self.fields, self._savings = {"values": self.fields.get("values", {})}, []
+
     def begin(self) -> None:
         """Starts a decision for the current state of the history."""
         history = self._history

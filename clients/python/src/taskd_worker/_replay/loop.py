@@ -162,6 +162,7 @@ class Loop(asyncio.BaseEventLoop):
                 _close(task.get_coro())
         self.tasks.clear()
         self._callbacks.clear()
+        self.failed, self.timers, self._variables = [], [], {}
 
     def time(self) -> float:
         return self._now

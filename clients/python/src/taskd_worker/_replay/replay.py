@@ -134,7 +134,15 @@ class Replay:
         return fields
 
     def discard(self) -> None:
-        """Ends the function after its last decision. A synchronous function has already unwound."""
+        """Ends the function after its last decision. A synchronous function has already unwound.
+
+        The replay is part of reference cycles, which can last until a full garbage collection. Anything that
+        can contain a large value is therefore released here.
+        """
+        self._function, self._downloads = self._suspend, None
+        self._fault = self._restart = None
+        self._failures.clear()
+        self.decision.release()
 
     def __enter__(self) -> None:
         """Begins a part of a flow method, whose errors the function must not mistake for those of a step."""
@@ -253,13 +261,8 @@ class Replay:
         """Returns the JSON result of a finished step, or raises its error."""
         step = self.history.steps[name]
         if step["state"] != "succeeded":
-            error: Exception = failure_of(step)
-            if step["state"] == "timed_out" and step["kind"] == "signal":
-                error = SignalTimeout(name)
-            elif step["state"] == "timed_out" and step["kind"] == "message":
-                error = MessageTimeout(self.topics[name])
-            self._failures.append((error, name))
-            raise error
+            # A local variable would form a cycle with the traceback, which retains the function's arguments.
+            raise self._record_failure(name, step)
         if reason := step.get("unavailable"):
             self.abort(Fail(f"the result of the step {name!r} is not available ({reason})"))
         text = step.get("result")
@@ -390,6 +393,15 @@ class Replay:
             with self:
                 self.decision.record_rejection(name, message)
         raise error from None
+
+    def _record_failure(self, name: str, step: Mapping[str, Any]) -> Exception:
+        error: Exception = failure_of(step)
+        if step["state"] == "timed_out" and step["kind"] == "signal":
+            error = SignalTimeout(name)
+        elif step["state"] == "timed_out" and step["kind"] == "message":
+            error = MessageTimeout(self.topics[name])
+        self._failures.append((error, name))
+        return error
 
     def _consume(self, name: str) -> None:
         self.history.consume(name)
