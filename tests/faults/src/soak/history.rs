@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use checkers::tasks::{Attempt, Origin, Spec, View};
 use harness::Client;
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::files::children;
 use crate::installed::journal::Journal;
@@ -17,6 +18,20 @@ use crate::tasks::pipelines::query;
 
 /// The file in the run's directory that receives every row of the archive.
 pub(super) const COPY: &str = "archived.jsonl";
+
+/// The permitted number of lost logs. A worker that is killed just after an attempt loses the end of its log.
+const LOST_LOGS_MAX: u64 = 10;
+
+/// A row of a `gaps` file.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Gap {
+    tasks: u64,
+    outputs: u64,
+    audit_entries: u64,
+    from_ms: u64,
+    until_ms: u64,
+}
 
 /// A row of a `tasks` file, as `docs/reference/archive-format.md` describes it.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -55,6 +70,9 @@ pub(super) struct History {
     files: BTreeSet<PathBuf>,
     revisions: BTreeSet<(String, u64)>,
     ticks: BTreeMap<(String, u64), String>,
+    gaps: Vec<Gap>,
+    /// The times at which the attempts with a live log have ended.
+    log_ends_ms: BTreeSet<u64>,
 }
 
 impl History {
@@ -71,17 +89,39 @@ impl History {
                     let mut copy = File::options().create(true).append(true).open(dir.join(COPY))?;
                     copy.write_all(text.as_bytes())?;
                     for line in text.lines() {
-                        let found = match serde_json::from_str(line) {
-                            _ if stream == "gaps" => Some(format!("Gap: the archive lacks {line}")),
-                            Ok(record) => self.add(Record { file: path.clone(), ..record }),
-                            Err(error) => Some(format!("Malformed: {}: {error}", path.display())),
-                        };
+                        let found = self
+                            .add_row(stream, &path, line)
+                            .unwrap_or_else(|error| Some(format!("Malformed: {}: {error}", path.display())));
                         found.into_iter().for_each(|text| journal.violation(text));
                     }
                 }
             }
         }
         Ok(())
+    }
+
+    /// Adds a line of a file, and returns the rule that it violates.
+    fn add_row(&mut self, stream: &str, file: &Path, line: &str) -> serde_json::Result<Option<String>> {
+        let row: Value = serde_json::from_str(line)?;
+        if stream == "gaps" {
+            self.gaps.push(Gap::deserialize(&row)?);
+            return Ok(None);
+        }
+        let attempts = row["attempts"].as_array().into_iter().flatten();
+        let with_logs = attempts.filter(|attempt| attempt["output"]["log_bytes"].as_u64() > Some(0));
+        self.log_ends_ms.extend(with_logs.filter_map(|attempt| attempt["ended_ms"].as_u64()));
+        Ok(self.add(Record { file: file.to_owned(), ..Record::deserialize(&row)? }))
+    }
+
+    /// Describes the gaps, other than a few lost logs of handlers. Call this after all tasks are archived.
+    pub(super) fn unexpected_gaps(&self) -> Vec<String> {
+        let are_rare = self.gaps.iter().map(|gap| gap.outputs).sum::<u64>() <= LOST_LOGS_MAX;
+        let is_lost_log = |gap: &Gap| {
+            gap.tasks + gap.audit_entries == 0
+                && [gap.from_ms, gap.until_ms].iter().all(|ms| self.log_ends_ms.contains(ms))
+        };
+        let unexpected = self.gaps.iter().filter(|gap| !(are_rare && is_lost_log(gap)));
+        unexpected.map(|gap| format!("Gap: the archive has {gap:?}")).collect()
     }
 
     /// Adds a record, and returns the rule that it violates. Only a task that has not succeeded can get a newer record: a run is
@@ -167,6 +207,22 @@ fn decompress(path: &Path) -> Result<Option<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_few_lost_logs_are_expected_gaps() {
+        let task = r#"{"id":"a","attempts":[{"number":1,"ended_ms":7,"output":{"log_bytes":9}},{"number":2,"ended_ms":8}]}"#;
+        for (tasks, outputs, at_ms, is_expected) in
+            [(0, 1, 7, true), (0, 1, 8, false), (1, 1, 7, false), (0, LOST_LOGS_MAX + 1, 7, false)]
+        {
+            let gap =
+                format!(r#"{{"tasks":{tasks},"outputs":{outputs},"from_ms":{at_ms},"until_ms":{at_ms}}}"#);
+            let mut history = History::default();
+            for (stream, line) in [("gaps", &*gap), ("tasks", task)] {
+                assert_eq!(history.add_row(stream, Path::new(""), line).unwrap(), None);
+            }
+            assert_eq!(history.unexpected_gaps().is_empty(), is_expected, "{gap}");
+        }
+    }
 
     #[test]
     fn duplicate_records_and_ticks_are_detected() {

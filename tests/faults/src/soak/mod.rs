@@ -249,6 +249,8 @@ fn conclude(
 ) -> Result<TaskResults> {
     let read = lock(&loads.history).read(&loads.dir, journal);
     journal.tolerate("read the archive", read);
+    let gaps = lock(&loads.history).unexpected_gaps();
+    gaps.into_iter().for_each(|text| journal.violation(text));
     journal.tolerate(
         "list the history",
         site.eventually(|| lock(&loads.history).compare_with_list(&loads.client)),
