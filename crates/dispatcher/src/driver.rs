@@ -27,11 +27,11 @@ use notices::FailureLog;
 use placement::{MemberInfo, Query, QueryResponse, StartResult};
 use proto::api::{ApiError, Submitted};
 use proto::change::Changes;
-use proto::status::LogLimit;
+use proto::status::{AbsentNode, LogLimit};
 use proto::task::TaskView;
 use proto::worker::ResultAccess;
 use proto::{AttemptId, FencingToken, NodeId};
-use task_engine::{Effect, Now, Rejection, WorkerSync};
+use task_engine::{Effect, Latest, Now, Rejection, WorkerSync};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
@@ -114,6 +114,7 @@ pub(crate) struct Parts {
     pub(crate) clients: Arc<Clients>,
     pub(crate) output: crate::output::Owner,
     pub(crate) members: watch::Receiver<Arc<Vec<MemberInfo>>>,
+    pub(crate) absent: Latest<Vec<AbsentNode>>,
     pub(crate) events: mpsc::Receiver<Event>,
     /// Heartbeats and outcomes from runners. They have a separate channel, because a heartbeat that waited behind many
     /// submissions would be acknowledged too late, and the runner would have to terminate its attempts.
@@ -224,10 +225,8 @@ impl Driver {
     /// A cancelled call loses the responses.
     pub(crate) async fn survey(&mut self, timeout: Duration) {
         let until = tokio::time::Instant::now() + timeout;
-        let now = self.now();
-        let members = self.parts.members.borrow_and_update().clone();
-        self.core.engine.members(now, &members);
-        self.send_queries(now);
+        self.update_members();
+        self.send_queries(self.now());
         while let Ok(Some(done)) = tokio::time::timeout_at(until, self.io.join_next()).await {
             let now = self.now();
             self.done(now, done);
@@ -270,10 +269,7 @@ impl Driver {
                 }
                 changed = self.parts.members.changed(), if members_open => {
                     members_open = changed.is_ok();
-                    let members = self.parts.members.borrow_and_update().clone();
-                    let now = self.now();
-                    self.parts.clients.retain(|node| members.iter().any(|member| member.node == *node));
-                    self.core.engine.members(now, &members);
+                    self.update_members();
                 }
                 changed = self.log_failure.changed(), if failure_open => {
                     failure_open = changed.is_ok();
@@ -293,6 +289,12 @@ impl Driver {
                 stop.cancelled().await;
                 break;
             }
+            // The node publishes the absent nodes after the members, and the branches above can postpone those.
+            let absent = self.parts.absent.get();
+            if self.parts.members.has_changed().unwrap_or(false) {
+                self.update_members();
+            }
+            self.core.engine.set_absent(absent);
             self.catch_up(&mut reported, &mut taken);
             self.turn();
             // During a long job the next tick or commit is always ready, so its batches would otherwise block the thread as one.
@@ -302,6 +304,13 @@ impl Driver {
         }
         taken.into_iter().for_each(|event| event.reject(not_leading(&self.parts.node)));
         self.finish().await;
+    }
+
+    fn update_members(&mut self) {
+        let members = self.parts.members.borrow_and_update().clone();
+        let now = self.now();
+        self.parts.clients.retain(|node| members.iter().any(|member| member.node == *node));
+        self.core.engine.members(now, &members);
     }
 
     fn spawn(&mut self, what: &'static str, work: impl Future<Output = Done> + Send + 'static) {

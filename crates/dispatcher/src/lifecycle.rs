@@ -152,6 +152,7 @@ async fn begin(
     }
     let granted = db.meta().usual();
     let fence = Fence::new(claimed, session_timeout, granted, config.drift);
+    let absent = Arc::clone(&config.absent.borrow());
     let settings = Settings {
         token,
         fence_after: config.fence_after,
@@ -166,7 +167,7 @@ async fn begin(
         priority_overtakes_max: config.priority_overtakes_max,
         on_failure: config.on_failure.clone(),
         levels: config.levels.clone().into(),
-        absent: config.absent.clone().into(),
+        absent,
         guards_reboots: config.guards_reboots,
         verified_clock: config.verified_clock.clone(),
         failpoints: config.failpoints.clone(),
@@ -200,6 +201,7 @@ async fn begin(
         clients: Arc::clone(&clients),
         output,
         members,
+        absent: config.absent.clone().into(),
         events,
         reports,
         failed,

@@ -17,7 +17,7 @@ use task_store::{NodeRecord, Owner, RunRecord, Task};
 
 use crate::active::{NodeRun, selects_nodes};
 use crate::load::{is_on_all_nodes, load_nodes};
-use crate::nodes::{Hold, UNAVAILABLE_MS, needs, nodes_entry};
+use crate::nodes::{Hold, UNAVAILABLE_MS, joining_or_removed, needs, nodes_entry};
 use crate::steps::has_open_attempts;
 use crate::visits::{Visits, describe};
 use crate::{Active, Runs};
@@ -119,7 +119,7 @@ impl Runs {
     ) -> Result<Option<&'static str>, Hold> {
         if self.is_removed(engine, now.wall_ms, node) && !self.is_removal_confirmed(engine, now.wall_ms, node)
         {
-            return Err(Hold::Wait(format!("node {node} is joining the cluster or has just been removed")));
+            return Err(Hold::Wait(joining_or_removed(node)));
         }
         // The run may have drained its current node itself.
         let ignores_drain = active.runs().any(|run| run.for_node() == Some(node));

@@ -40,6 +40,11 @@ pub enum NodeLoss {
     Left,
 }
 
+/// Describes a node whose removal is not confirmed.
+pub(crate) fn joining_or_removed(node: &NodeId) -> String {
+    format!("node {node} is joining the cluster or has just been removed")
+}
+
 /// The reason why a run has no nodes for its steps.
 pub(crate) enum Hold {
     /// The run tries again later.
@@ -153,18 +158,21 @@ impl Runs {
     /// Returns the nodes whose kinds and labels meet all needs, by name.
     ///
     /// # Errors
-    /// The labels of a member are not known yet.
+    /// The labels of a member are not known yet, or the removal of a node is not confirmed.
     fn select_nodes(&self, engine: &Engine, now: Now, needs: &[Need]) -> Result<Vec<NodeId>, String> {
         let roster = &self.roster;
         let members =
             engine.fleet().iter().filter(|(_, runner)| runner.member.is_some()).map(|(node, _)| node.clone());
-        let absent: Vec<NodeId> = engine.settings().absent.get().iter().map(|it| it.node.clone()).collect();
+        let absent: Vec<NodeId> = engine.settings().absent.iter().map(|it| it.node.clone()).collect();
         let all: BTreeSet<NodeId> = members.chain(absent).chain(roster.profiles.keys().cloned()).collect();
         if !engine.fleet().knows_members(now.at) {
             return Err("the leader has just been elected, and is waiting for the list of nodes".to_owned());
         }
         let mut nodes = Vec::new();
-        for node in all.into_iter().filter(|node| !self.is_removed(engine, now.wall_ms, node)) {
+        for node in all {
+            if self.is_removed(engine, now.wall_ms, &node) {
+                return Err(joining_or_removed(&node));
+            }
             let runner = engine.fleet().get(&node);
             let is_new = roster
                 .missing_since_ms
@@ -196,7 +204,7 @@ impl Runs {
             || roster.missing_since_ms.get(node).is_some_and(|ms| now_ms.saturating_sub(*ms) >= MISSING_MS);
         is_settled
             && engine.fleet().get(node).is_none_or(|runner| runner.member.is_none())
-            && !engine.settings().absent.get().iter().any(|it| it.node == *node)
+            && !engine.settings().absent.iter().any(|it| it.node == *node)
     }
 
     /// Returns true if two consecutive scans have found a node removed. A node that rejoins can seem so for one turn.
@@ -237,7 +245,7 @@ impl Runs {
             .into_iter()
             .filter_map(|node| self.scan_node(engine, now, &node).map(|it| (node, it)))
             .collect();
-        self.roster.listed = engine.settings().absent.get().iter().map(|it| it.node.clone()).collect();
+        self.roster.listed = engine.settings().absent.iter().map(|it| it.node.clone()).collect();
         for (id, since_ms) in std::mem::take(&mut self.roster.pinned) {
             self.scan_pinned(engine, now, id, since_ms);
         }
@@ -268,8 +276,7 @@ impl Runs {
         if now.wall_ms.saturating_sub(since_ms) < MISSING_MS {
             return None;
         }
-        let was_stopped =
-            engine.settings().absent.get().iter().find(|it| it.node == *node).map(|it| it.stopped);
+        let was_stopped = engine.settings().absent.iter().find(|it| it.node == *node).map(|it| it.stopped);
         match (member.is_some(), was_stopped) {
             (false, None | Some(true)) => None,
             _ if engine.db().settings().drain(node).is_some() => None,

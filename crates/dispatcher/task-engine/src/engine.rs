@@ -47,6 +47,7 @@ mod waits;
 mod why_queued;
 mod workers;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use attempts::{Attempts, Fence, Sent, attempt_id};
@@ -58,6 +59,7 @@ use placement::{
 use proto::TaskId;
 use proto::api::ApiError;
 use proto::level::Feature;
+use proto::status::AbsentNode;
 use proto::task::{TaskState, TaskView};
 use rand::rngs::StdRng;
 use task_store::{ArchiveGrace, Database, EventCursor, Tally, Task, Transition};
@@ -259,6 +261,12 @@ impl Engine {
     pub fn members(&mut self, now: Now, members: &[MemberInfo]) {
         self.fleet.set_members(now.at, members);
         self.dispatch_due = true;
+    }
+
+    /// Updates the nodes that have left the cluster. The list must not be newer than the members, or a node that
+    /// has rejoined would be in neither, like one that was removed.
+    pub fn set_absent(&mut self, absent: Arc<Vec<AbsentNode>>) {
+        self.settings.absent = absent;
     }
 
     /// Returns the task database for queries. It includes changes that have not committed.

@@ -1,5 +1,6 @@
 //! The engine's settings.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use failpoints::Failpoints;
@@ -42,8 +43,8 @@ pub struct Settings {
     pub on_failure: OnFailure,
     /// The feature levels of the cluster and its members.
     pub levels: Latest<Levels>,
-    /// The known nodes that are not members.
-    pub absent: Latest<Vec<AbsentNode>>,
+    /// The known nodes that are not members. [`Engine::set_absent`](crate::Engine::set_absent) updates them.
+    pub absent: Arc<Vec<AbsentNode>>,
     /// Whether a step that reboots its node waits for a call of `decide_reboot`.
     pub guards_reboots: bool,
     /// The setting of the wall clock that has passed the comparison with ZooKeeper's.

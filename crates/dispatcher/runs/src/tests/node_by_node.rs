@@ -289,6 +289,22 @@ fn a_node_that_rejoins_does_not_count_as_removed() {
 }
 
 #[test]
+fn a_run_that_waits_for_an_absent_node_does_not_begin_without_it_while_it_rejoins() {
+    let mut leader = Leader::at_fourth_level(workload(rolling(None)));
+    leader.pass(2_000);
+    leader.cluster.set_absent(1, true);
+    leader.pass(2_000);
+    let run = leader.submit(call());
+    leader.pass(2_000);
+    leader.cluster.remove_absent_nodes();
+    leader.pass(1_000);
+    leader.cluster.set_absent(1, false);
+    leader.pass(2_000);
+    leader.succeed_in_turn(&turns("n0 n1 n2"));
+    assert_eq!((leader.task(run).state(), leader.note(run)), (TaskState::Succeeded, ""));
+}
+
+#[test]
 fn a_submission_cannot_take_the_implicit_lock_of_a_job() {
     let (mut leader, _) = begin(rolling(None));
     let mut spec = call();

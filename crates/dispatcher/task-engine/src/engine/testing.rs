@@ -90,7 +90,7 @@ pub fn settings() -> Settings {
         priority_overtakes_max: 1,
         on_failure: Default::default(),
         levels: Latest::constant(Levels::default()),
-        absent: Latest::constant(Vec::new()),
+        absent: Default::default(),
         guards_reboots: false,
         verified_clock: Default::default(),
         failpoints: failpoints::Failpoints::none(),

@@ -121,8 +121,7 @@ impl Engine {
             }
             state => state,
         };
-        let absent_ms =
-            || self.settings.absent.get().iter().find(|it| it.node == *node).map(|it| it.since_ms);
+        let absent_ms = || self.settings.absent.iter().find(|it| it.node == *node).map(|it| it.since_ms);
         Some(match state {
             NodeState::Gone => ("is absent", absent_ms()),
             NodeState::Draining | NodeState::Drained => {

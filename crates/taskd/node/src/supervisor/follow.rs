@@ -53,14 +53,15 @@ impl MembershipFeed {
             tracing::error!(%conflict, "cluster ID changed while the node was running");
         }
         send_if_new(&self.levels, view.levels());
-        send_if_new(&self.absent, view.absent.clone());
         let members = view.members.iter().map(|member| dispatcher::MemberInfo {
             node: member.node.clone(),
             address: member.address.clone(),
             incarnation: member.incarnation,
             labels: member.labels.clone(),
         });
+        // In this order, the dispatcher finds a node that has rejoined in at least one of the lists.
         send_if_new(&self.members, members.collect());
+        send_if_new(&self.absent, view.absent.clone());
     }
 }
 

@@ -15,7 +15,7 @@ use task_store::Database;
 
 use super::turn::{self, LeaderCore};
 use super::{Log, at, levels, settings};
-use crate::{Latest, Now, Settings};
+use crate::{Now, Settings};
 
 /// The incarnation of every node.
 pub const INCARNATION: Incarnation = Incarnation::from_u128(1);
@@ -145,13 +145,13 @@ impl<C: LeaderCore> Cluster<C> {
         let node = self.nodes[index].id.clone();
         let absent =
             is_absent.then(|| AbsentNode { node, address: String::new(), since_ms: self.ms, stopped: false });
-        self.core.engine_mut().settings.absent = Latest::constant(Vec::from_iter(absent));
+        self.core.engine_mut().set_absent(Vec::from_iter(absent).into());
         self.members();
     }
 
     /// Removes the absent nodes from the cluster, as `taskd node forget` does.
     pub fn remove_absent_nodes(&mut self) {
-        self.core.engine_mut().settings.absent = Latest::constant(Vec::new());
+        self.core.engine_mut().set_absent(Default::default());
     }
 
     /// Sends a node's heartbeat.
