@@ -160,6 +160,8 @@ impl Story {
                 let file = file.replace("\"user:root\"", "\"user:root\", \"cert:ada\"");
                 file.replace("\"user:*\"", &format!("\"user:*\", \"cert:{ROBBED}\""))
             })?;
+            let ada = lab.client_on(DESK, node, Some(&certificates.ada()));
+            lab.wait("the reloaded access rules", DONE, |_| ada.status().map(|_| true))?;
         }
         load.submit(DESK, lab.client_on(DESK, NODES[1], Some(&certificates.ada())));
 
