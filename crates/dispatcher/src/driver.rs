@@ -31,7 +31,7 @@ use proto::status::{AbsentNode, LogLimit};
 use proto::task::TaskView;
 use proto::worker::ResultAccess;
 use proto::{AttemptId, FencingToken, NodeId};
-use task_engine::{Effect, Latest, Now, Rejection, WorkerSync};
+use task_engine::{Effect, Now, Rejection, WorkerSync};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
@@ -114,7 +114,7 @@ pub(crate) struct Parts {
     pub(crate) clients: Arc<Clients>,
     pub(crate) output: crate::output::Owner,
     pub(crate) members: watch::Receiver<Arc<Vec<MemberInfo>>>,
-    pub(crate) absent: Latest<Vec<AbsentNode>>,
+    pub(crate) absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
     pub(crate) events: mpsc::Receiver<Event>,
     /// Heartbeats and outcomes from runners. They have a separate channel, because a heartbeat that waited behind many
     /// submissions would be acknowledged too late, and the runner would have to terminate its attempts.
@@ -226,7 +226,8 @@ impl Driver {
     pub(crate) async fn survey(&mut self, timeout: Duration) {
         let until = tokio::time::Instant::now() + timeout;
         self.update_members();
-        self.send_queries(self.now());
+        let now = self.now();
+        self.send_queries(now);
         while let Ok(Some(done)) = tokio::time::timeout_at(until, self.io.join_next()).await {
             let now = self.now();
             self.done(now, done);
@@ -289,12 +290,9 @@ impl Driver {
                 stop.cancelled().await;
                 break;
             }
-            // The node publishes the absent nodes after the members, and the branches above can postpone those.
-            let absent = self.parts.absent.get();
-            if self.parts.members.has_changed().unwrap_or(false) {
+            if self.parts.absent.has_changed().unwrap_or(false) {
                 self.update_members();
             }
-            self.core.engine.set_absent(absent);
             self.catch_up(&mut reported, &mut taken);
             self.turn();
             // During a long job the next tick or commit is always ready, so its batches would otherwise block the thread as one.
@@ -307,10 +305,12 @@ impl Driver {
     }
 
     fn update_members(&mut self) {
+        // The node publishes these in the opposite order.
+        let absent = self.parts.absent.borrow_and_update().clone();
         let members = self.parts.members.borrow_and_update().clone();
         let now = self.now();
         self.parts.clients.retain(|node| members.iter().any(|member| member.node == *node));
-        self.core.engine.members(now, &members);
+        self.core.engine.members(now, &members, absent);
     }
 
     fn spawn(&mut self, what: &'static str, work: impl Future<Output = Done> + Send + 'static) {

@@ -201,7 +201,7 @@ async fn begin(
         clients: Arc::clone(&clients),
         output,
         members,
-        absent: config.absent.clone().into(),
+        absent: config.absent.clone(),
         events,
         reports,
         failed,

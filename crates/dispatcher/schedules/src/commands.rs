@@ -150,7 +150,7 @@ impl Schedules {
                 format!("the limit of {SCHEDULES_MAX} schedules has been reached; remove a schedule first"),
             ));
         }
-        engine.check_storage_key(key)?;
+        engine.db().check_storage_key(key)?;
         engine.admit_definition(room, schedule_bytes(&new.spec))?;
         if before {
             // Due ticks become tasks while there is room.

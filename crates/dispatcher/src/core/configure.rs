@@ -240,7 +240,7 @@ impl Core {
         let mut room = SETTINGS_MAX.saturating_sub(settings.quotas().len() - gone.len());
         let (mut changed, mut full) = (Vec::new(), Vec::new());
         for (kind, quota) in planned.iter().filter(|(kind, quota)| !has(kind, **quota)) {
-            if let Err(error) = self.engine.check_storage_key(task_store::quota_key(kind)) {
+            if let Err(error) = self.engine.db().check_storage_key(task_store::quota_key(kind)) {
                 full.push(format!("quota {kind}: {}", error.message));
                 continue;
             }

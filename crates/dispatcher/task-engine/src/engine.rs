@@ -257,16 +257,12 @@ impl Engine {
         feature.require(&self.settings.levels.get())
     }
 
-    /// Updates the state with the current members of the cluster.
-    pub fn members(&mut self, now: Now, members: &[MemberInfo]) {
+    /// Updates the state with the current members of the cluster, and the nodes that have left it. `absent` must
+    /// not be newer than `members`, or a node that has rejoined would be in neither, like one that was removed.
+    pub fn members(&mut self, now: Now, members: &[MemberInfo], absent: Arc<Vec<AbsentNode>>) {
+        self.settings.absent = absent;
         self.fleet.set_members(now.at, members);
         self.dispatch_due = true;
-    }
-
-    /// Updates the nodes that have left the cluster. The list must not be newer than the members, or a node that
-    /// has rejoined would be in neither, like one that was removed.
-    pub fn set_absent(&mut self, absent: Arc<Vec<AbsentNode>>) {
-        self.settings.absent = absent;
     }
 
     /// Returns the task database for queries. It includes changes that have not committed.

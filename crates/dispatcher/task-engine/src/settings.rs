@@ -43,7 +43,7 @@ pub struct Settings {
     pub on_failure: OnFailure,
     /// The feature levels of the cluster and its members.
     pub levels: Latest<Levels>,
-    /// The known nodes that are not members. [`Engine::set_absent`](crate::Engine::set_absent) updates them.
+    /// The known nodes that are not members. [`Engine::members`](crate::Engine::members) updates them.
     pub absent: Arc<Vec<AbsentNode>>,
     /// Whether a step that reboots its node waits for a call of `decide_reboot`.
     pub guards_reboots: bool,

@@ -65,10 +65,6 @@ class Decision:
         self._rejections: dict[str, deque[str]] = {}
         self.begin()
 
-    def release(self) -> None:
-        """Drops the payloads and the result. The dictionary that `fields` has returned stays intact."""
-        self.fields, self._savings = {"values": self.fields.get("values", {})}, []
-
     def begin(self) -> None:
         """Starts a decision for the current state of the history."""
         history = self._history
@@ -90,6 +86,10 @@ class Decision:
             name, message = json.loads(text)
             self._rejections.setdefault(name, deque()).append(message)
             self._rejection_count += 1
+
+    def release(self) -> None:
+        """Drops the payloads and the result. The previous dictionary of `fields` stays intact."""
+        self.fields, self._savings = {"values": self.fields.get("values", {})}, []
 
     @property
     def retained_bytes(self) -> int:

@@ -196,7 +196,7 @@ impl SimulatedCluster {
         self.publish_levels();
         let present = self.machines.iter().filter(|machine| machine.reachable());
         let members: Vec<_> = present.map(Machine::member).collect();
-        self.core.engine.members(self.now(), &members);
+        self.core.engine.members(self.now(), &members, Default::default());
     }
 
     fn advance(&mut self, ms: u64) {

@@ -29,7 +29,7 @@ impl Engine {
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         }
         check_quota_count(&self.db, kind)?;
-        self.check_storage_key(task_store::quota_key(kind))?;
+        self.db.check_storage_key(task_store::quota_key(kind))?;
         let pause = pause.map(|annotation| stamp(now, annotation)).transpose()?;
         self.announcements.push(match &pause {
             Some(annotation) => format!("kind {kind} was paused{}", by_clause(annotation)),

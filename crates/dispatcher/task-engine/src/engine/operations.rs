@@ -13,7 +13,7 @@ use proto::operate::{
     Annotation, DEADLINE_MS_MAX, Drain, NodeState, OperateOrder, REASON_BYTES_MAX, SETTINGS_MAX,
 };
 use proto::task::AttemptEnd;
-use proto::{AttemptId, NodeId, TaskId};
+use proto::{AttemptId, NodeId};
 use task_store::node_key;
 
 use super::Engine;
@@ -65,22 +65,6 @@ impl Engine {
         self.db.change_settings(|settings| settings.set_configured(revision));
     }
 
-    /// Checks that a setting or a schedule can be stored under a key. Submitters choose the IDs of their tasks,
-    /// which are keys in the same log.
-    ///
-    /// # Errors
-    /// A task has this ID.
-    pub fn check_storage_key(&self, key: u128) -> Result<(), ApiError> {
-        let id = TaskId::from_u128(key);
-        if self.db.get(id).is_none() {
-            return Ok(());
-        }
-        Err(invalid(format!(
-            "the storage key for this name conflicts with the ID of task {id}; use another name, or cancel \
-             the task and wait until it is purged"
-        )))
-    }
-
     pub(super) fn drain(
         &mut self,
         now: Now,
@@ -119,7 +103,7 @@ impl Engine {
                 ),
             ));
         }
-        self.check_storage_key(node_key(node))?;
+        self.db.check_storage_key(node_key(node))?;
         let deadline_ms = deadline_in_ms.map(|ms| now.wall_ms.saturating_add(ms));
         let changed = self.db.settings().drain(node).is_none();
         let drain = Drain { said: annotation, deadline_ms };

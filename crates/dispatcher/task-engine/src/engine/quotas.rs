@@ -29,7 +29,7 @@ impl Engine {
             )));
         }
         quotas::check_quota_count(&self.db, kind)?;
-        self.check_storage_key(task_store::quota_key(kind))?;
+        self.db.check_storage_key(task_store::quota_key(kind))?;
         let mut changed = false;
         if quota.running.is_some() {
             let pause = quota.running.take_if(|max| *max == 0).map(|_| Annotation::default());

@@ -32,7 +32,7 @@ struct Lone {
 impl Lone {
     fn new(slots: u32) -> Self {
         let mut lone = Self::over(Database::default(), slots);
-        lone.core.engine.members(NOW, &[lone.member()]);
+        lone.core.engine.members(NOW, &[lone.member()], Default::default());
         let grant = lone.beat(None);
         lone.beat(Some(grant));
         lone
@@ -118,7 +118,7 @@ fn an_attempt_that_still_waits_to_be_sent_is_not_overdue() {
 #[test]
 fn nothing_is_assigned_before_the_grant_is_known_to_have_arrived() {
     let mut lone = Lone::over(Database::default(), 1);
-    lone.core.engine.members(NOW, &[lone.member()]);
+    lone.core.engine.members(NOW, &[lone.member()], Default::default());
     let grant = lone.beat(None);
     let id = lone.submit(1, |_| ());
     lone.core.dispatch(NOW);
@@ -226,11 +226,11 @@ fn a_new_leader_gives_nobody_up_before_it_can_know_the_members() {
         let live = changes.filter_map(|c| Some(Live { key: c.key, revision: c.revision, body: c.body? }));
         let db = Database::replay(live).expect("readable");
         let mut next = Lone::over(db, 1);
-        next.core.engine.members(NOW, &[]);
+        next.core.engine.members(NOW, &[], Default::default());
         next.core.dispatch(NOW);
         assert_eq!(next.state(id), TaskState::Running, "it has just begun to look");
         if joined {
-            next.core.engine.members(NOW, &[next.member()]);
+            next.core.engine.members(NOW, &[next.member()], Default::default());
         }
         next.core.dispatch(Now { at: NOW.at + Duration::from_secs(1), ..NOW });
         assert_eq!(next.state(id), if joined { TaskState::Running } else { TaskState::Queued });

@@ -5,6 +5,7 @@
 //! task is retained. The key is then free for a new task, even if the old task is still retained.
 
 use coord::log::BodyRef;
+use proto::api::{ApiError, ApiErrorKind};
 use proto::task::{TaskSpec, TaskState};
 use proto::{TaskId, millis, webhook};
 
@@ -106,6 +107,19 @@ impl Database {
             || self.schedules.contains_key(&key)
             || self.kept_keys.contains_key(&key)
             || self.settings.has_key(key)
+    }
+
+    /// Checks that a setting or a schedule can be stored under a key, which a submitter can choose as an ID.
+    ///
+    /// # Errors
+    /// A task has this ID.
+    pub fn check_storage_key(&self, key: u128) -> Result<(), ApiError> {
+        let Some(id) = self.get(TaskId::from_u128(key)).map(Task::id) else { return Ok(()) };
+        let message = format!(
+            "the storage key for this name conflicts with the ID of task {id}; use another name, or cancel \
+             the task and wait until it is purged"
+        );
+        Err(ApiError::new(ApiErrorKind::Invalid, message))
     }
 
     /// Sets whether the final states of purged tasks are written to the log, which requires level 3.

@@ -286,7 +286,8 @@ impl World {
             let members: Vec<_> = self.nodes.iter().filter_map(Node::member).collect();
             if members != self.members {
                 let now = self.cluster.now();
-                self.cluster.core.engine.members(now, &members);
+                let absent = std::sync::Arc::clone(&self.cluster.core.engine.settings().absent);
+                self.cluster.core.engine.members(now, &members, absent);
                 self.members = members;
             }
             if let Some(bytes) = self.budget_bytes {

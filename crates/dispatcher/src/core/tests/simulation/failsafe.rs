@@ -22,7 +22,7 @@ impl SimulatedCluster {
 
     fn expire_session(&mut self) {
         let members: Vec<_> = self.machines[1..].iter().map(Machine::member).collect();
-        self.core.engine.members(self.now(), &members);
+        self.core.engine.members(self.now(), &members, Default::default());
     }
 
     /// Lets node 0 continue its attempts under a new promise. Returns false if the promise is denied.

@@ -144,7 +144,7 @@ impl Stop {
     fn members(&mut self) {
         let present = [&self.node, &self.other].into_iter().filter(|machine| machine.alive);
         let members: Vec<_> = present.map(Machine::member).collect();
-        self.core.engine.members(NOW, &members);
+        self.core.engine.members(NOW, &members, Default::default());
     }
 
     /// Runs the leader's turn after each event: assigns waiting tasks, sends starts and queries, and writes the changes.

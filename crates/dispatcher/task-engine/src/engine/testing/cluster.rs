@@ -1,6 +1,7 @@
 //! A leader with its log and its nodes. Only the leader's state exists; each test decides what runs on the nodes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coord::log::Change;
@@ -136,7 +137,8 @@ impl<C: LeaderCore> Cluster<C> {
             incarnation: INCARNATION,
             labels: BTreeMap::new(),
         });
-        self.core.engine_mut().members(at(self.ms), &members.collect::<Vec<_>>());
+        let engine = self.core.engine_mut();
+        engine.members(at(self.ms), &members.collect::<Vec<_>>(), Arc::clone(&engine.settings.absent));
     }
 
     /// Makes a node leave the cluster without a graceful shutdown, or return.
@@ -145,13 +147,13 @@ impl<C: LeaderCore> Cluster<C> {
         let node = self.nodes[index].id.clone();
         let absent =
             is_absent.then(|| AbsentNode { node, address: String::new(), since_ms: self.ms, stopped: false });
-        self.core.engine_mut().set_absent(Vec::from_iter(absent).into());
+        self.core.engine_mut().settings.absent = Arc::new(Vec::from_iter(absent));
         self.members();
     }
 
     /// Removes the absent nodes from the cluster, as `taskd node forget` does.
     pub fn remove_absent_nodes(&mut self) {
-        self.core.engine_mut().set_absent(Default::default());
+        self.core.engine_mut().settings.absent = Arc::default();
     }
 
     /// Sends a node's heartbeat.

@@ -138,7 +138,7 @@ fn a_worker_that_returns_in_time_keeps_its_attempt() {
     spec.on_lost = LostPolicy::RequeueNow;
     let eager = leader.submit(spec);
     leader.sync(&mut Worker::new("eager", 1));
-    leader.core.engine.members(leader.now(), &[]);
+    leader.core.engine.members(leader.now(), &[], Default::default());
     leader.pass(4_000);
     assert_eq!(leader.state(eager), TaskState::Running);
     leader.pass(2_000);
