@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -84,9 +85,14 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def full_batches(monkeypatch: pytest.MonkeyPatch, patient: None) -> None:
+def full_batches(monkeypatch: pytest.MonkeyPatch, patient: None) -> Iterator[None]:
     """Makes every submission wait until its batch is full."""
     monkeypatch.setattr(coalescing, "_REQUESTS_MAX", 0)
+    # A preempted thread can open a second batch, and then neither would fill.
+    interval = sys.getswitchinterval()
+    sys.setswitchinterval(5)
+    yield
+    sys.setswitchinterval(interval)
 
 
 def in_threads(calls: Sequence[Call]) -> list[Any]:
@@ -312,16 +318,19 @@ def test_a_signal_handler_does_not_wait_for_its_own_thread(node: Node, stack: co
     previous = signal.signal(signal.SIGUSR1, lambda *_: handles.append(task.submit("handler")))
     stack.callback(signal.signal, signal.SIGUSR1, previous)
 
-    def interrupt_and_join() -> list[Any]:
+    def interrupt() -> None:
         open_batch(task, 1)
+        # A signal that arrives just before the thread blocks would not wake it.
+        time.sleep(0.2)
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
         poll("the handler's submission", lambda: handles)
-        return in_threads(numbered(task, FULL - 1))
 
     with ThreadPoolExecutor(1) as pool:
-        joined = pool.submit(interrupt_and_join)
+        interrupted = pool.submit(interrupt)
+        # The end of the handler's request starts this one.
         handles.append(task.submit("main"))
-        assert values(node, [*handles, *joined.result()]) == ["handler", "main", *range(FULL - 1)]
+        interrupted.result()
+    assert values(node, handles) == ["handler", "main"]
 
 
 @pytest.mark.usefixtures("full_batches")

@@ -9,8 +9,8 @@ from harness.costs import Meter
 from harness.sdks import SDKS, Project
 
 RESULT_BYTES = 4000
-# The messages for a step and for its decision, apart from the result. They take about 6,000 bytes, and more on
-# a busy machine, where workers interrupt more requests. A third copy of the result would exceed the limit.
+# The messages for a step and for its decision, apart from the result. They take about 6,000 bytes, and more
+# on a busy machine, where workers interrupt more requests. A third copy of the result exceeds the limit.
 OVERHEAD_BYTES_MAX = 9250
 
 
