@@ -120,7 +120,10 @@ impl Base {
         tracing::info!("joining the cluster");
         match join::join_first(&self.options, session, &mut self.uuids, &cancel).await {
             Ok(membership) => {
-                self.publisher.update(|view| view.cluster = Some(membership.member.cluster.uuid));
+                // Readers trust the level as soon as the cluster is known.
+                let cluster = membership.member.cluster;
+                self.publisher
+                    .update(|view| (view.cluster, view.level) = (Some(cluster.uuid), cluster.level));
                 self.enter(PhaseId::Joined);
                 Ok((self, membership))
             }
