@@ -38,8 +38,10 @@ impl Schedules {
             }
             ScheduleOrder::Pause(name) => {
                 // Due ticks become tasks while there is room. The rest are skipped, because a pause during a backlog is meant to
-                // clear it.
-                self.flush_ticks(engine, now, key, room);
+                // clear it. Deferred ticks are skipped too, because a renamed schedule may have run them.
+                if !self.has_deferred_ticks(key) {
+                    self.flush_ticks(engine, now, key, room);
+                }
                 self.change_schedule(engine, now, &name, |schedule| schedule.set_paused(true))
             }
             ScheduleOrder::Resume(name) => {

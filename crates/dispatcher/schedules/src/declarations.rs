@@ -5,15 +5,8 @@
 //! ends that pause, but never an operator's.
 //!
 //! A schedule is reviewed before each of its ticks, so that a rename neither repeats nor drops a tick. A
-//! background scan finds the changes between ticks.
-//!
-//! Workers apply schedules one at a time, so an omitted one keeps running until all added ones are in effect,
-//! or one that differs only in its name. Meanwhile, the added ones are *staged*.
-//!
-//! A new leader cannot pause a schedule until all workers have had time to reconnect. Meanwhile, the schedule
-//! skips the ticks that an identical one runs. Without an identical one, it defers its next tick.
-//!
-//! **Invariant:** a schedule skips a tick only if its predecessor or replacement has created a task for it.
+//! background scan finds the changes between ticks. An omitted schedule keeps running until all added ones are
+//! in effect, or one that differs only in its name. See [`crate::renames`] for the ticks in the meantime.
 
 use std::collections::BTreeSet;
 
@@ -23,24 +16,17 @@ use proto::level::Feature;
 use proto::schedule::ScheduleName;
 use proto::worker::AppDeclaration;
 use task_engine::{Control, Engine, Now};
-use task_store::{Declaration, Schedule, tick_task};
+use task_store::{Declaration, Schedule};
 
 use crate::evidence::{self, Evidence, Omission, Successor};
 use crate::stalls::{SCAN_PAUSE, SCHEDULES_PER_TICK, waiting_runs};
 use crate::{Loaded, Schedules};
 
-/// Upper bound on the time for which a schedule is staged, in milliseconds. A worker can apply hundreds of
-/// schedules in this time, so one that is still missing has probably been rejected.
-const STAGED_MS: u64 = 10_000;
-
-/// A deferred tick runs this many milliseconds before it would be late, or the next one would be due.
-const DEFERRAL_MARGIN_MS: u64 = 10_000;
-
 /// Number of undeclared schedules that the status names. `taskd schedule list` shows all.
 const DESCRIBED_MAX: usize = 3;
 
 /// Upper bound on the size of a stored [`Declaration`] without its texts.
-const DECLARATION_BYTES: usize = 104;
+const DECLARATION_BYTES: usize = 120;
 
 /// The state of the background scan.
 #[derive(Debug, Default)]
@@ -100,7 +86,8 @@ impl Schedules {
         match self.examine(engine, now, schedule) {
             None => {}
             Some(Action::Declare(declaration)) => {
-                let bytes = DECLARATION_BYTES + declaration.app.len() + declaration.entry_point.len();
+                let Declaration { app, entry_point, digest, .. } = &declaration;
+                let bytes = DECLARATION_BYTES + app.len() + entry_point.len() + digest.len();
                 // In a full log, the next scan tries again.
                 if schedule.declaration.is_none() && engine.admit_definition(room, bytes as u64).is_err() {
                     return;
@@ -122,99 +109,6 @@ impl Schedules {
         }
     }
 
-    /// Skips the due ticks of a staged schedule that a schedule which it may replace has run.
-    pub(crate) fn skip_while_staged(
-        &mut self,
-        engine: &mut Control<'_>,
-        now: Now,
-        key: u128,
-        room: &mut u64,
-    ) {
-        while let Some((tick_ms, predecessors)) = self.staged_tick(engine, now, key) {
-            let mut has_run = false;
-            for old in predecessors {
-                // Its own turn may come later.
-                self.review_declaration(engine, now, old, room);
-                self.flush_ticks(engine, now, old, room);
-                let task = engine.db().schedule_at(old).map(|it| tick_task(it.id, tick_ms));
-                has_run |= task.is_some_and(|task| engine.db().state_of(task).is_some());
-            }
-            if !has_run {
-                return;
-            }
-            engine.change_schedule(key, |schedule| schedule.progress.skip_until(tick_ms));
-            self.arm(engine, now, key);
-        }
-    }
-
-    /// Returns the due tick of a staged schedule, and the keys of the schedules that it may replace.
-    fn staged_tick(&self, engine: &Engine, now: Now, key: u128) -> Option<(u64, Vec<u128>)> {
-        let loaded = self.loaded.get(&key)?;
-        let tick_ms = loaded.next_ms.filter(|ms| *ms <= now.wall_ms.min(loaded.staged_until_ms))?;
-        let new = engine.db().schedule_at(key)?;
-        let Evidence::Declared(Some(app)) = evidence::about(engine, now, new) else { return None };
-        if !engine.has_feature(Feature::UndeclaredSchedules) || self.are_all_in_effect(engine, app, tick_ms) {
-            return None;
-        }
-        let is_of_app =
-            |it: &Declaration| it.may_pause && it.app == app.name && it.entry_point == app.entry_point;
-        let omitted = engine.db().schedules_after(None).filter(|old| {
-            old.declaration.as_deref().is_some_and(is_of_app)
-                && old.spec.task.owner == new.spec.task.owner
-                && matches!(
-                    evidence::about(engine, now, old),
-                    Evidence::Omitted(Omission { successor: Some(Successor { has_task: true, .. }), .. })
-                )
-        });
-        let (renamed, others): (Vec<_>, _) = omitted.partition(|old| old.spec == new.spec);
-        let predecessors = if renamed.is_empty() { others } else { renamed };
-        Some((tick_ms, predecessors.into_iter().map(Schedule::key).collect()))
-    }
-
-    /// Handles the due ticks of a schedule that the leader would pause if it knew all workers. Returns true if
-    /// the next tick is deferred.
-    pub(crate) fn withhold_ticks(
-        &mut self,
-        engine: &mut Control<'_>,
-        now: Now,
-        key: u128,
-        room: &mut u64,
-    ) -> bool {
-        while let Some((tick_ms, app)) = self.doubtful_tick(engine, now, key) {
-            let Some((old, loaded)) = engine.db().schedule_at(key).zip(self.loaded.get(&key)) else { break };
-            let Some(new) = self.renamed(engine, old, app, tick_ms) else {
-                let late_ms = tick_ms.saturating_add(old.spec.misfire_grace_ms);
-                let end_ms = loaded.ticks.next_after(tick_ms).map_or(late_ms, |next| next.min(late_ms));
-                return now.wall_ms.saturating_add(DEFERRAL_MARGIN_MS) < end_ms;
-            };
-            let task = tick_task(new.id, tick_ms);
-            self.flush_ticks(engine, now, new.key(), room);
-            if engine.db().state_of(task).is_none() {
-                break;
-            }
-            engine.change_schedule(key, |schedule| schedule.progress.skip_until(tick_ms));
-            self.arm(engine, now, key);
-        }
-        false
-    }
-
-    /// Returns the due tick of such a schedule, and the declaration that omits the schedule.
-    fn doubtful_tick<'a>(
-        &self,
-        engine: &'a Engine,
-        now: Now,
-        key: u128,
-    ) -> Option<(u64, &'a AppDeclaration)> {
-        let (schedule, loaded) = engine.db().schedule_at(key).zip(self.loaded.get(&key))?;
-        // The ticks for which an earlier leader has created tasks must be recorded before a pause.
-        let tick_ms = loaded.next_ms.filter(|ms| *ms > loaded.due_until_ms && *ms <= now.wall_ms)?;
-        if loaded.knows_workers(engine, now) {
-            return None;
-        }
-        let Evidence::Omitted(omission) = evidence::about(engine, now, schedule) else { return None };
-        self.is_obsolete(engine, now, schedule, &omission).then_some((tick_ms, omission.successor?.app))
-    }
-
     /// Reviews a schedule that a request has applied. `is_new` is true if the request has created it.
     pub(crate) fn review_applied(
         &mut self,
@@ -226,10 +120,11 @@ impl Schedules {
     ) {
         let Some(schedule) = engine.db().schedule_at(key) else { return };
         let is_declared = matches!(evidence::about(engine, now, schedule), Evidence::Declared(_));
+        if is_new {
+            self.stage(engine, now, key);
+        }
         if let Some(loaded) = self.loaded.get_mut(&key) {
-            if is_new {
-                loaded.stage(now);
-            } else {
+            if !is_new {
                 loaded.reapplied_at = Some(now.at);
             }
             if !is_declared {
@@ -259,9 +154,7 @@ impl Schedules {
             schedule.progress.skip_until(now.wall_ms);
         });
         self.mark_active(now, key);
-        if let Some(loaded) = self.loaded.get_mut(&key) {
-            loaded.stage(now);
-        }
+        self.stage(engine, now, key);
         self.arm(engine, now, key);
         true
     }
@@ -284,6 +177,7 @@ impl Schedules {
         } else {
             self.declarations.undeclared.remove(schedule.name());
         }
+        self.update_rename(engine, now, schedule.key(), &evidence);
         match evidence {
             Evidence::None => None,
             Evidence::Declared(app) => {
@@ -313,15 +207,19 @@ impl Schedules {
     }
 
     /// Returns true if the workers that the leader knows justify a pause.
-    fn is_obsolete(&self, engine: &Engine, now: Now, schedule: &Schedule, omission: &Omission<'_>) -> bool {
+    pub(crate) fn is_obsolete(
+        &self,
+        engine: &Engine,
+        now: Now,
+        schedule: &Schedule,
+        omission: &Omission<'_>,
+    ) -> bool {
         let Some(loaded) = self.loaded.get(&schedule.key()) else { return false };
         let Some(successor) = omission.successor.filter(|it| it.has_task) else { return false };
         // An older SDK can apply a schedule before its worker connects, and would not apply it again.
         let expects_worker =
             loaded.applied_at.is_some_and(|at| now.at.since(at) <= engine.workers().silence_max());
-        !schedule.paused
-            && schedule.declaration.as_ref().is_some_and(|stored| stored.may_pause)
-            && engine.has_feature(Feature::UndeclaredSchedules)
+        may_pause(engine, schedule)
             && !expects_worker
             && !omission.has_older_worker
             && self.is_superseded(engine, schedule, successor.app, loaded.next_ms.unwrap_or(u64::MAX))
@@ -334,7 +232,7 @@ impl Schedules {
     }
 
     /// Returns an active schedule of `app` that differs from `old` only in its name.
-    fn renamed<'a>(
+    pub(crate) fn renamed<'a>(
         &self,
         engine: &'a Engine,
         old: &Schedule,
@@ -345,7 +243,7 @@ impl Schedules {
         applied.find(|new| !new.paused && new.spec == old.spec)
     }
 
-    fn are_all_in_effect(&self, engine: &Engine, app: &AppDeclaration, tick_ms: u64) -> bool {
+    pub(crate) fn are_all_in_effect(&self, engine: &Engine, app: &AppDeclaration, tick_ms: u64) -> bool {
         app.schedules.iter().all(|name| self.in_effect(engine, name, tick_ms).is_some())
     }
 
@@ -375,18 +273,22 @@ impl Schedules {
 }
 
 impl Loaded {
-    const fn stage(&mut self, now: Now) {
-        self.staged_until_ms = now.wall_ms.saturating_add(STAGED_MS);
-    }
-
     /// Returns true if every worker that declares the schedule has had time to reach this leader.
-    fn knows_workers(&self, engine: &Engine, now: Now) -> bool {
+    pub(crate) fn knows_workers(&self, engine: &Engine, now: Now) -> bool {
         // A worker that was not seen in this period of service may still be waiting for the previous leader.
         let serving = engine.fences().serving_for(now);
         let was_declared = self.declared_at.is_some_and(|at| now.at.since(at) <= serving);
         let workers = engine.workers();
         serving > if was_declared { workers.silence_max() } else { workers.lease() }
     }
+}
+
+/// Returns true if the schedule is active, and would be paused if it were undeclared.
+pub(crate) fn may_pause(engine: &Engine, schedule: &Schedule) -> bool {
+    !schedule.paused
+        && !schedule.configured
+        && schedule.declaration.as_ref().is_some_and(|stored| stored.may_pause)
+        && engine.has_feature(Feature::UndeclaredSchedules)
 }
 
 fn set_exclusive(engine: &mut Control<'_>, key: u128, is_exclusive: bool) {

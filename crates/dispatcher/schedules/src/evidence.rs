@@ -56,6 +56,7 @@ pub(crate) fn declaration_of(app: &AppDeclaration, schedule: &Schedule) -> Decla
     Declaration {
         app: app.name.clone(),
         entry_point: app.entry_point.clone(),
+        digest: app.schedules_digest.clone(),
         may_pause: app.pause_undeclared,
         is_exclusive: schedule.declaration.as_ref().is_some_and(|stored| stored.is_exclusive),
         has_paused: false,

@@ -12,7 +12,7 @@
 //! 4. The task then behaves like any other; its `origin` names the schedule and the tick.
 //!
 //! **Invariant:** every tick between a schedule's creation and its `until` yields one task or a counted reason. Only pausing or
-//! replacing a schedule drops ticks without counting them: those that were due but had no room yet.
+//! replacing a schedule drops ticks without counting them: those that were due but were deferred or had no room yet.
 //!
 //! **Invariant:** `until` only increases, so that no tick is processed twice after a leader change or a backward clock step. The
 //! exception is resuming a schedule after a leader's clock was ahead: the tasks of that period keep their IDs, and none of their
@@ -25,6 +25,7 @@ mod configure;
 mod declarations;
 mod evidence;
 mod range;
+mod renames;
 mod repetitions;
 mod stall_report;
 mod stalls;
@@ -43,6 +44,7 @@ use task_engine::Now;
 
 use self::backfills::Backfills;
 use self::declarations::Declarations;
+use self::renames::Rename;
 use self::stalls::Stalls;
 use self::ticks::TickError;
 
@@ -82,7 +84,7 @@ struct Loaded {
     due_until_ms: u64,
     /// Next tick of the schedule, in Unix milliseconds. `None` if it is paused or never due again.
     next_ms: Option<u64>,
-    /// Time at which this leader added, replaced or resumed the schedule, in Unix milliseconds; otherwise zero.
+    /// Time at which the schedule was added, replaced or resumed, in Unix milliseconds. Zero if it is unknown.
     active_since_ms: u64,
     /// Time at which this leader last saw a worker declare the schedule.
     declared_at: Option<Instant>,
@@ -90,6 +92,5 @@ struct Loaded {
     applied_at: Option<Instant>,
     /// Time at which a request last applied the existing schedule.
     reapplied_at: Option<Instant>,
-    /// Time up to which a new or resumed schedule waits for the others of its application, in Unix milliseconds.
-    staged_until_ms: u64,
+    rename: Rename,
 }

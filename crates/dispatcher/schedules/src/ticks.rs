@@ -101,7 +101,13 @@ impl Schedules {
             self.skip_while_staged(engine, now, key, room);
             if self.withhold_ticks(engine, now, key, room) {
                 self.set_tick(key, Some(now.at + TRY_AGAIN));
-            } else if self.decide(engine, now, key, room, &mut budget) == Turn::More {
+                continue;
+            }
+            // Deferred ticks are reviewed one at a time, because a replacement may be in effect for the later ones.
+            let deferred_ms =
+                self.loaded.get(&key).and_then(|it| Some(it.rename.deferred_at_ms?.max(it.next_ms?)));
+            let until_ms = deferred_ms.map_or(now.wall_ms, |tick_ms| tick_ms.min(now.wall_ms));
+            if self.decide(engine, now, key, until_ms, room, &mut budget) == Turn::More {
                 again.push(key);
             }
         }
@@ -120,28 +126,34 @@ impl Schedules {
     /// Creates the tasks of a schedule that are due, because the schedule is about to be changed.
     pub(crate) fn flush_ticks(&mut self, engine: &mut Control<'_>, now: Now, key: u128, room: &mut u64) {
         if engine.db().schedule_at(key).is_some_and(|schedule| !schedule.paused) {
-            self.decide(engine, now, key, room, &mut Budget::default());
+            self.decide(engine, now, key, now.wall_ms, room, &mut Budget::default());
         }
     }
 
-    /// Decides for each due tick of a schedule, oldest first, whether to create a task.
+    /// Decides for each tick of a schedule up to `until_ms`, oldest first, whether to create a task.
     fn decide(
         &mut self,
         engine: &mut Control<'_>,
         now: Now,
         key: u128,
+        until_ms: u64,
         room: &mut u64,
         budget: &mut Budget,
     ) -> Turn {
         // Taken out of the map, so that it can be read while tasks are created.
-        let Some(loaded) = self.loaded.remove(&key) else { return Turn::Done };
+        let Some(mut loaded) = self.loaded.remove(&key) else { return Turn::Done };
         let Some(schedule) = engine.db().schedule_at(key).filter(|schedule| !schedule.paused) else {
             self.loaded.insert(key, loaded);
             return Turn::Done;
         };
         let before = schedule.progress;
         let mut progress = before;
-        let turn = decide_ticks(engine, now, key, &loaded, &mut progress, room, budget);
+        let due = DueTicks { loaded: &loaded, until_ms };
+        let turn = decide_ticks(engine, now, key, due, &mut progress, room, budget);
+        if turn == Turn::Stuck {
+            // From now on, the delay counts against the grace period.
+            loaded.rename.deferred_at_ms = None;
+        }
         if progress != before {
             progress.offset_s = loaded.ticks.offset_s(progress.until_ms);
         }
@@ -184,11 +196,18 @@ fn report_skipped(engine: &mut Control<'_>, key: u128, before: ScheduleProgress,
     report_ticks(engine, key, Event::Missed, after.counts.overlapped - before.counts.overlapped, run, reason);
 }
 
+/// The ticks of a schedule up to a time.
+#[derive(Clone, Copy)]
+struct DueTicks<'a> {
+    loaded: &'a Loaded,
+    until_ms: u64,
+}
+
 fn decide_ticks(
     engine: &mut Control<'_>,
     now: Now,
     key: u128,
-    loaded: &Loaded,
+    DueTicks { loaded, until_ms }: DueTicks<'_>,
     progress: &mut ScheduleProgress,
     room: &mut u64,
     budget: &mut Budget,
@@ -196,9 +215,9 @@ fn decide_ticks(
     let Some(schedule) = engine.db().schedule_at(key) else { return Turn::Done };
     let (id, spec) = (schedule.id, &schedule.spec);
     let ticks = &loaded.ticks;
-    let due_until_ms = now.wall_ms.max(loaded.due_until_ms);
+    let due_until_ms = until_ms.max(loaded.due_until_ms);
     let (misfire, grace_ms) = (spec.misfire, spec.misfire_grace_ms);
-    let late_before_ms = now.wall_ms.saturating_sub(grace_ms);
+    let late_before_ms = loaded.rename.deferred_at_ms.unwrap_or(now.wall_ms).saturating_sub(grace_ms);
     let is_late = |tick: u64| tick < late_before_ms;
     let mut uncounted = MISSED_COUNTED;
     for _ in 0..TICKS_MAX {

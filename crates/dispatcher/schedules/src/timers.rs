@@ -7,6 +7,7 @@ use cron::Ticks;
 use task_engine::{Control, Engine, Now, lock_key};
 
 use crate::backfills::Backfills;
+use crate::renames::Rename;
 use crate::ticks::TickError;
 use crate::{Loaded, Schedules};
 
@@ -21,6 +22,7 @@ impl Schedules {
         for key in engine.db().schedule_keys() {
             schedules.load_schedule(engine, now, key);
         }
+        schedules.recover_renames(engine);
         // An earlier leader may have written the task of a tick without the schedule's progress. The schedule catches up before
         // any task is assigned, because its tasks may have to wait for each other.
         for task in engine.db().iter_for_recovery().take_while(|_| engine.db().schedules_len() > 0) {
@@ -60,7 +62,8 @@ impl Schedules {
         let progress = schedule.progress;
         match Ticks::parse(&schedule.spec.cron, &schedule.spec.zone, progress.until_ms) {
             Ok(mut ticks) => {
-                if let Some(tick) = progress.last.filter(|tick| tick.at_ms == progress.until_ms) {
+                let last = progress.last.filter(|tick| tick.at_ms == progress.until_ms);
+                if let Some(tick) = last {
                     // During an upgrade the earlier leader may have had different time zone data. Using the instant alone could
                     // repeat a processed tick an hour later, or skip another one.
                     ticks.take_over(tick.at_ms, progress.offset_s);
@@ -70,11 +73,11 @@ impl Schedules {
                     timer: None,
                     due_until_ms: 0,
                     next_ms: None,
-                    active_since_ms: 0,
+                    active_since_ms: if last.is_some() { 0 } else { progress.until_ms },
                     declared_at: None,
                     applied_at: None,
                     reapplied_at: None,
-                    staged_until_ms: 0,
+                    rename: Rename::default(),
                 };
                 self.loaded.insert(key, loaded);
                 self.arm(engine, now, key);
@@ -108,6 +111,9 @@ impl Schedules {
         self.errors.remove(&key);
         let next_ms = loaded.ticks.next_after(schedule.progress.until_ms).filter(|_| !schedule.paused);
         loaded.next_ms = next_ms;
+        if next_ms.is_none_or(|next| next > now.wall_ms) {
+            loaded.rename.deferred_at_ms = None;
+        }
         if next_ms.is_none() && !schedule.paused && !loaded.ticks.is_reboot() {
             let never = cron::Invalid::Never(schedule.spec.cron.clone());
             self.errors.insert(key, TickError::Invalid(never));

@@ -46,6 +46,9 @@ pub struct Declaration {
     pub app: String,
     /// The identifier of the module that its workers have loaded.
     pub entry_point: String,
+    /// The digest of all schedules in that version of the code.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub digest: String,
     /// True if the schedule is to be paused once it is undeclared.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub may_pause: bool,

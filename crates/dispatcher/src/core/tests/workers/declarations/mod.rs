@@ -43,11 +43,13 @@ impl Code {
 
 /// Returns a version of the app `shop`, with edition 0.7.
 fn code(schedules: &[&str]) -> Code {
+    let schedules_digest = schedules.join(",");
     let schedules: Vec<ScheduleName> = schedules.iter().map(|name| name.parse().unwrap()).collect();
     let app = AppDeclaration {
         name: "shop".to_owned(),
         entry_point: "main".to_owned(),
         schedules: schedules.clone(),
+        schedules_digest,
         pause_undeclared: true,
         ..AppDeclaration::default()
     };

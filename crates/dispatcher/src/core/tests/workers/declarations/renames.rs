@@ -6,6 +6,11 @@ use task_engine::testing::workers::KIND;
 
 use super::{Code, NEW, OLD, SETTLE_MS, Site, code, pause};
 
+const SAME: &str = "*/5 * * * * *";
+
+/// Another definition with the same ticks.
+const CHANGED: &str = "0-59/5 * * * * *";
+
 #[test]
 fn a_rename_and_its_rollback_neither_repeat_nor_drop_a_tick() {
     // The tick at 15 s comes before the connection, before the request that applies the schedule, or after both.
@@ -96,7 +101,7 @@ fn a_staged_schedule_runs_the_ticks_that_no_omitted_one_runs() {
         let mut site = Site::deployed();
         let kind = prepare(&mut site);
         site.stop("v1");
-        site.cron = "*/5 * * * * *";
+        site.cron = SAME;
         site.connect("v2", &Code { kind, ..code(&[NEW, "shop-pending"]) });
         site.apply(&Code { kind, ..code(&[NEW]) });
         site.pass(10_000);
@@ -128,8 +133,31 @@ fn no_event_during_a_rename_repeats_or_drops_a_tick() {
 }
 
 #[test]
+fn a_changed_schedule_stays_staged_if_its_worker_goes_before_it_has_applied_the_others() {
+    let events: [fn(&mut Site); 2] = [|site| drop(site.workers.remove("v2")), |site| site.stop("v2")];
+    for event in events {
+        for (next, omitted) in [(code(&[NEW, "shop-yearly"]), OLD), (code(&[OLD]), NEW)] {
+            let mut site = Site::deployed();
+            site.stop("v1");
+            site.connect("v2", &code(&[NEW, "shop-yearly"]));
+            site.cron = CHANGED;
+            site.apply(&code(&[NEW]));
+            event(&mut site);
+            site.pass(3 * SETTLE_MS);
+            site.connect("next", &next);
+            site.pass(6_000);
+            site.cron = "@yearly";
+            site.apply(&code(&["shop-yearly"]));
+            site.pass(SETTLE_MS);
+            assert!(site.view(omitted).paused);
+            site.assert_each_tick_ran_once();
+        }
+    }
+}
+
+#[test]
 fn a_schedule_with_another_task_or_time_does_not_stand_in_for_a_pending_replacement() {
-    for (kind, cron) in [("shop.mail", "*/5 * * * * *"), (KIND, "@yearly")] {
+    for (kind, cron) in [("shop.mail", SAME), (KIND, "@yearly")] {
         let mut site = Site::deployed();
         site.stop("v1");
         site.connect("v2", &code(&[NEW, "shop-other"]));
@@ -144,11 +172,14 @@ fn a_schedule_with_another_task_or_time_does_not_stand_in_for_a_pending_replacem
 fn a_rename_shortly_after_a_leader_change_repeats_no_tick() {
     let events: [fn(&mut Site); 3] = [|_| {}, |site| site.leader.fail_over(), |site| site.execute(pause())];
     for event in events {
-        for delay_ms in [0, 3_000, 15_000] {
+        for (cron, delay_ms) in
+            [SAME, CHANGED].into_iter().flat_map(|it| [0, 3_000, 15_000].map(|ms| (it, ms)))
+        {
             let mut site = Site::deployed();
             site.stop("v1");
             site.leader.fail_over();
             site.pass(delay_ms);
+            site.cron = cron;
             site.start("v2", &code(&[NEW]));
             site.pass(11_000);
             event(&mut site);
@@ -160,22 +191,97 @@ fn a_rename_shortly_after_a_leader_change_repeats_no_tick() {
 }
 
 #[test]
-fn a_new_leader_defers_the_tick_of_a_schedule_that_was_renamed_and_changed() {
-    let mut site = Site { cron: "* * * * *", ..Site::at_level(SEVENTH) };
-    site.start("v1", &code(&[OLD]));
-    site.pass(50_000);
+fn a_leader_change_before_the_pause_repeats_no_tick_while_the_workers_reconnect() {
+    let mail = code(&[]).with_app(|app| app.entry_point = "mail".to_owned());
+    for cron in [SAME, CHANGED] {
+        for absent_ms in [1_000, 6_000, 25_000] {
+            let mut site =
+                Site { misfire: Misfire::Skip, misfire_grace_ms: 1_000, ..Site::at_level(SEVENTH) };
+            site.start("v1", &code(&[OLD]));
+            site.connect("mail", &mail);
+            site.pass(11_000);
+            site.cron = cron;
+            site.start("v2", &code(&[NEW]));
+            site.pass(2_000);
+            site.workers.remove("v1");
+            let slow = site.workers.remove("v2").unwrap();
+            site.leader.fail_over();
+            site.pass(absent_ms);
+            site.workers.insert("v2", slow);
+            site.pass(SETTLE_MS);
+            assert!(site.view(OLD).paused);
+            site.assert_each_tick_ran_once();
+        }
+    }
+}
+
+#[test]
+fn a_leader_change_between_the_requests_that_apply_several_schedules_repeats_no_tick() {
+    let mut site = Site::deployed();
     site.stop("v1");
+    site.connect("v2", &code(&[NEW, "shop-yearly"]));
+    site.cron = CHANGED;
+    site.apply(&code(&[NEW]));
+    let slow = site.workers.remove("v2").unwrap();
     site.leader.fail_over();
-    site.cron = "0 * * * * *";
-    site.start("v2", &code(&[NEW]));
+    site.pass(12_000);
+    site.workers.insert("v2", slow);
+    site.pass(1_000);
+    site.cron = "@yearly";
+    site.apply(&code(&["shop-yearly"]));
     site.pass(SETTLE_MS);
     assert!(site.view(OLD).paused);
-    assert_eq!(site.ticks(), [60_000]);
+    site.assert_each_tick_ran_once();
+}
+
+#[test]
+fn an_added_schedule_skips_no_tick_for_one_that_its_version_retains() {
+    let mut site = Site::deployed();
+    site.connect("v2", &code(&[OLD, NEW, "shop-rejected"]));
+    site.apply(&code(&[NEW]));
+    site.stop("v1");
+    site.stop("v2");
+    site.pass(10_000);
+    assert_eq!(site.view(NEW).counts.tasks, 2);
+}
+
+#[test]
+fn a_schedule_that_an_older_sdk_resumes_skips_no_tick() {
+    let mut site = Site::renamed();
+    let before = site.view(OLD).counts.tasks;
+    site.stop("v2");
+    site.start("older", &Code { app: None, ..code(&[OLD]) });
+    site.pass(10_000);
+    assert_eq!(site.view(OLD).counts.tasks, before + 2);
+}
+
+#[test]
+fn a_deferred_tick_runs_if_the_replacement_came_later() {
+    let events: [fn(&mut Site); 2] = [|_| {}, |site| site.leader.fail_over()];
+    for event in events {
+        let mut site = Site::at_level(SEVENTH);
+        site.start("v1", &code(&[OLD]));
+        site.connect("v2", &code(&[NEW, "shop-yearly"]));
+        site.cron = "@yearly";
+        site.apply(&code(&["shop-yearly"]));
+        site.workers.clear();
+        site.leader.fail_over();
+        site.pass(14_900);
+        assert!(site.ticks().is_empty());
+
+        site.connect("v2", &code(&[NEW, "shop-yearly"]));
+        site.cron = CHANGED;
+        site.apply(&code(&[NEW]));
+        event(&mut site);
+        site.pass(SETTLE_MS);
+        assert!(site.view(OLD).paused);
+        site.assert_each_tick_ran_once();
+    }
 }
 
 #[test]
 fn no_tick_is_lost_while_a_new_leader_waits_for_the_declaring_worker() {
-    for (cron, period_ms) in [("* * * * *", 60_000), ("*/5 * * * * *", 5_000)] {
+    for (cron, period_ms) in [("* * * * *", 60_000), (SAME, 5_000)] {
         for misfire_grace_ms in [1_000, 15_000, 60_000] {
             let mut site = Site { cron, misfire: Misfire::Skip, misfire_grace_ms, ..Site::at_level(SEVENTH) };
             site.start("v1", &code(&[OLD]));
@@ -184,8 +290,6 @@ fn no_tick_is_lost_while_a_new_leader_waits_for_the_declaring_worker() {
             let slow = site.workers.remove("v1").unwrap();
             site.leader.fail_over();
             site.pass(25_000);
-            // Accumulated ticks would overlap each other.
-            assert!(site.view(OLD).counts.tasks + 1 >= site.leader.ms / period_ms);
             site.workers.insert("v1", slow);
             site.pass(SETTLE_MS);
             assert_eq!(site.view(OLD).counts.tasks, site.leader.ms / period_ms);
@@ -194,15 +298,38 @@ fn no_tick_is_lost_while_a_new_leader_waits_for_the_declaring_worker() {
 }
 
 #[test]
+fn a_new_leader_defers_no_tick_after_a_deployment_has_finished() {
+    let mut site = Site::at_level(SEVENTH);
+    site.start("v1", &code(&[OLD, "shop-other"]));
+    site.replace("v1", "v2", &code(&[NEW, "shop-other"]));
+    site.stop("v2");
+    site.leader.fail_over();
+    let before = site.ticks().len();
+    site.pass(5_000);
+    assert_eq!(site.ticks().len(), before + 2);
+}
+
+#[test]
+fn both_schedules_run_if_no_worker_reaches_the_new_leader() {
+    let mut site = Site { misfire: Misfire::Skip, misfire_grace_ms: 1_000, ..Site::at_level(SEVENTH) };
+    site.start("v1", &code(&[OLD]));
+    site.start("v2", &code(&[NEW]));
+    site.workers.clear();
+    site.leader.fail_over();
+    site.pass(2 * SETTLE_MS);
+    assert_eq!([OLD, NEW].map(|name| site.view(name).counts.tasks), [site.leader.ms / 5_000; 2]);
+}
+
+#[test]
 fn a_renamed_schedule_skips_no_tick_for_another_omitted_one() {
     let mut site = Site::at_level(SEVENTH);
     site.connect("v1", &code(&[OLD, "shop-other"]));
     site.apply(&code(&[OLD]));
-    site.cron = "0-59/5 * * * * *";
+    site.cron = CHANGED;
     site.apply(&code(&["shop-other"]));
     site.pass(SETTLE_MS);
     site.stop("v1");
-    site.cron = "*/5 * * * * *";
+    site.cron = SAME;
     site.connect("v2", &code(&[NEW, "shop-pending"]));
     site.apply(&code(&[NEW]));
     site.pass(SETTLE_MS);
