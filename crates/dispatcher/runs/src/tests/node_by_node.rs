@@ -273,17 +273,22 @@ fn a_run_fails_if_a_step_would_wait_for_its_lock_on_one_node() {
     assert!(leader.note(run).starts_with("step copy would wait forever"), "{}", leader.note(run));
 }
 
+/// Lets the absent node `n1` rejoin.
+fn rejoin(leader: &mut Leader) {
+    // The list of absent nodes changes before the members do.
+    leader.cluster.remove_absent_nodes();
+    leader.pass(1_000);
+    leader.cluster.set_absent(1, false);
+    leader.pass(2_000);
+}
+
 #[test]
 fn a_node_that_rejoins_does_not_count_as_removed() {
     let (mut leader, run) = begin(rolling(None));
     leader.cluster.set_absent(1, true);
     leader.succeed_in_turn(&turns("n0"));
     leader.pass(2_000);
-    // The list of absent nodes changes before the members do.
-    leader.cluster.remove_absent_nodes();
-    leader.pass(1_000);
-    leader.cluster.set_absent(1, false);
-    leader.pass(2_000);
+    rejoin(&mut leader);
     leader.succeed_in_turn(&turns("n1 n2"));
     assert_eq!((leader.task(run).state(), leader.note(run)), (TaskState::Succeeded, ""));
 }
@@ -296,10 +301,7 @@ fn a_run_that_waits_for_an_absent_node_does_not_begin_without_it_while_it_rejoin
     leader.pass(2_000);
     let run = leader.submit(call());
     leader.pass(2_000);
-    leader.cluster.remove_absent_nodes();
-    leader.pass(1_000);
-    leader.cluster.set_absent(1, false);
-    leader.pass(2_000);
+    rejoin(&mut leader);
     leader.succeed_in_turn(&turns("n0 n1 n2"));
     assert_eq!((leader.task(run).state(), leader.note(run)), (TaskState::Succeeded, ""));
 }

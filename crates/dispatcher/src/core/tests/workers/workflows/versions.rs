@@ -93,8 +93,8 @@ fn a_worker_that_advertises_nothing_cannot_lower_the_version_of_a_successor() {
     }
 }
 
-#[test]
-fn a_cleanup_waits_for_a_current_worker_that_replaces_its_process_but_not_forever() {
+/// Returns a workflow of version 2 that has a cleanup, and a worker of that version. The shop's worker has version 1.
+fn with_cleanup_and_two_versions() -> (Shop, proto::TaskId, Worker) {
     let mut shop = Shop::new();
     let id = shop.submit(workflow());
     let mut first = of_version(2, run(vec![signal("paid", None)]));
@@ -105,6 +105,12 @@ fn a_cleanup_waits_for_a_current_worker_that_replaces_its_process_but_not_foreve
     let mut current = Worker::new("current", 1);
     current.request.versions.insert(ORDER.to_owned(), 2);
     shop.leader.sync(&mut current);
+    (shop, id, current)
+}
+
+#[test]
+fn a_cleanup_waits_for_a_current_worker_that_replaces_its_process_but_not_forever() {
+    let (mut shop, id, mut current) = with_cleanup_and_two_versions();
     current.request.slots = 0;
     shop.leader.sync(&mut current);
     shop.cancel(id);
@@ -120,16 +126,7 @@ fn a_cleanup_waits_for_a_current_worker_that_replaces_its_process_but_not_foreve
 #[test]
 fn an_older_worker_runs_a_cleanup_only_while_no_current_one_is_connected() {
     for has_new_leader in [false, true] {
-        let mut shop = Shop::new();
-        let id = shop.submit(workflow());
-        let mut first = of_version(2, run(vec![signal("paid", None)]));
-        first.registers.cleanups.push(cleanup("refund", true));
-        shop.decide(first);
-        deploy(&mut shop, Some(1));
-        shop.pass(20_000);
-        let mut current = Worker::new("current", 1);
-        current.request.versions.insert(ORDER.to_owned(), 2);
-        shop.leader.sync(&mut current);
+        let (mut shop, id, _) = with_cleanup_and_two_versions();
         if has_new_leader {
             shop.fail_over();
         }
