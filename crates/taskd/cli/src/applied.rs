@@ -7,7 +7,7 @@ use node_config::{Accepted, Applied};
 use tokio::sync::watch;
 
 /// Tracks the settings that the node has applied from its configuration file, if it has one.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Recorder(watch::Sender<Option<Applied>>);
 
 impl Recorder {
@@ -17,8 +17,10 @@ impl Recorder {
     }
 
     /// Runs `reload` and records the changes that it accepted. `reload` returns `None` if the file could not be loaded.
+    /// Blocking.
     pub(super) fn reload(&self, reload: impl FnOnce() -> Option<Accepted>) {
-        let current = self.0.borrow().as_ref().and_then(|applied| Applied::of(&applied.file));
+        let file = self.0.borrow().as_ref().map(|applied| applied.file.clone());
+        let current = file.and_then(|file| Applied::of(&file));
         let Some(accepted) = reload() else { return };
         self.0.send_modify(|applied| {
             if let (Some(applied), Some(current)) = (applied, &current) {

@@ -243,7 +243,7 @@ The taskd-node packages install these pages.")]
     Man(ManArgs),
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct ServeArgs {
     /// Node configuration file; see docs/reference/configuration.md
     #[arg(long, value_name = "FILE", env = "TASKD_CONFIG", value_parser = path())]

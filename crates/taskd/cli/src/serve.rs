@@ -1,5 +1,6 @@
 //! `taskd serve`: runs a node, and handles what the library leaves to the binary: logging, signals and the exit code.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,9 @@ const EVENT_INTERVAL: u32 = 15;
 
 /// Longest wait for blocking calls that still run on the runtime's threads after the node has stopped.
 const LEFTOVERS_WITHIN: Duration = Duration::from_millis(100);
+
+/// Reads the configuration. Blocking.
+type Load = Arc<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
 
 pub(super) fn main(args: &ServeArgs) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -62,20 +66,22 @@ fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -
     };
     let unusable = |message: String| Failure::new(Exit::Config, message);
     let recorder = Recorder::new(args.config.as_deref());
-    let read = || config::load_for(args.config.as_deref(), &flags, args.exec_user_default.as_deref());
+    let (file, exec_user) = (args.config.clone(), args.exec_user_default.clone());
+    let read = move || config::load_for(file.as_deref(), &flags, exec_user.as_deref());
     let config = read().map_err(|error| unusable(error.to_string()))?;
     let open = access(args, &config);
     // A reload applies the same overrides as startup.
-    let load = || {
+    let overrides = args.clone();
+    let load: Load = Arc::new(move || {
         read().map(|mut config| {
-            if args.open {
+            if overrides.open {
                 config.access.file = None;
             }
             config.access.open = open.or(config.access.open);
-            config.http = http(args, config.http);
+            config.http = http(&overrides, config.http);
             config
         })
-    };
+    });
     let config = load().map_err(|error| unusable(error.to_string()))?;
     if args.print_config {
         let text = toml::to_string(&config).map_err(|error| unusable(error.to_string()))?;
@@ -125,8 +131,8 @@ fn http(args: &ServeArgs, configured: Http) -> Http {
 async fn run(
     config: Config,
     failpoints: Failpoints,
-    (mut signals, mut hangup): (Signals, Hangup),
-    load: impl Fn() -> Result<Config, ConfigError>,
+    (mut signals, hangup): (Signals, Hangup),
+    load: Load,
     recorder: &Recorder,
     log: &telemetry::Queue,
     welcome: Option<Welcome>,
@@ -153,7 +159,8 @@ async fn run(
     if let Some(welcome) = welcome {
         log.line(&welcome.message(node.address(), node::web_url(&node)));
     }
-    let (stop, reloader) = (node.stop_requester(), node.reloader());
+    let stop = node.stop_requester();
+    let mut reloads = pin!(reload_on_hangup(hangup, node.reloader(), load, recorder));
     let mut summaries = node.summaries();
     let mut show_status = pin!(async {
         while manager.listens() {
@@ -177,7 +184,7 @@ async fn run(
                     stop.request();
                 }
             }
-            () = hangup.next() => recorder.reload(|| reload(&reloader, load())),
+            never = &mut reloads => match never {},
             never = &mut record => match never {},
             () = &mut show_status => {}
         }
@@ -190,6 +197,24 @@ fn stop_within(config: &Config) -> Duration {
     let drains = config.tasks.on_stop == OnStop::Drain;
     let drain = if drains { config.tasks.drain_deadline } else { Duration::ZERO };
     drain + config.stop.deadline * 2
+}
+
+/// Reloads the configuration after each SIGHUP. A blocked disk does not delay the caller's handling of other signals.
+async fn reload_on_hangup(
+    mut hangup: Hangup,
+    reloader: Reloader,
+    load: Load,
+    recorder: &Recorder,
+) -> Infallible {
+    loop {
+        hangup.next().await;
+        let (reloader, load, recorder) = (reloader.clone(), Arc::clone(&load), recorder.clone());
+        if let Err(error) =
+            lifecycle::spawn_blocking(move || recorder.reload(|| reload(&reloader, load()))).await
+        {
+            tracing::error!("SIGHUP: reload failed: {error}");
+        }
+    }
 }
 
 /// Applies the changed configuration file to the running node, and logs each change. Warns about changes that need a restart.

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use crate::support::{Cluster, Node, NodeConfig, SOON, free_addresses, processes_with};
 use harness::until;
+use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
+use nix::sys::stat::Mode;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -67,6 +69,22 @@ async fn during_boot_with_zookeeper_unreachable() {
             stops(&mut node, 1, &[0], &format!("{hosts}, {after:?} after the start")).await;
         }
     }
+}
+
+#[tokio::test]
+async fn while_a_reload_waits_for_the_disk() {
+    let mut cluster = Cluster::embedded(|_| ());
+    cluster.nodes[0].spawn();
+    cluster.healthy(1).await;
+    let node = &mut cluster.nodes[0];
+    let file = node.config_path();
+    std::fs::remove_file(file).unwrap();
+    nix::unistd::mkfifo(file, Mode::S_IRWXU).unwrap();
+    node.signal(Signal::SIGHUP);
+    // This succeeds once the node has opened the pipe, and keeps its read from returning.
+    let open = async || nix::fcntl::open(file, OFlag::O_WRONLY | OFlag::O_NONBLOCK, Mode::empty()).ok();
+    let _writer = until("the node reads its configuration", SOON, open).await;
+    stops(node, 1, &[0], "during a reload").await;
 }
 
 #[tokio::test]
