@@ -31,7 +31,7 @@ use crate::{ShimProgram, store};
 
 /// Upper bound on waiting for a server that does not read its requests.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Upper bound on waiting for the exit of a binary that does not support the fork server.
+/// Upper bound on waiting for the exit of a server. A process that waits for a blocked disk survives SIGKILL.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between retries of reading whether a shim has started.
 const READ_INTERVAL: Duration = Duration::from_millis(200);
@@ -259,13 +259,16 @@ impl Server {
         let ready = receive::<Ready>(socket.as_fd(), &mut [0; RESPONSE_BYTES_MAX]);
         if !matches!(ready, Ok(Some(_))) {
             // A process that has closed the socket is about to exit. Exit code 1 means that it does not support the fork server.
-            let exit_deadline =
-                std::time::Instant::now() + if ready.is_ok() { END_TIMEOUT } else { Duration::ZERO };
-            while child.try_wait()?.is_none() && std::time::Instant::now() < exit_deadline {
-                thread::sleep(Duration::from_millis(1));
+            if ready.is_ok() {
+                wait_for_exit(|| !matches!(child.try_wait(), Ok(None)));
             }
             let _ = child.kill();
-            let status = child.wait()?;
+            wait_for_exit(|| !matches!(child.try_wait(), Ok(None)));
+            let Some(status) = child.try_wait()? else {
+                let _ = shutdown(&*socket, Shutdown::Both);
+                let _ = started.send(child);
+                return Err(io::Error::other("the process was not ready in time and cannot be terminated"));
+            };
             return if status.code() == Some(1) {
                 Ok(None)
             } else {
@@ -301,8 +304,24 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         let _ = shutdown(&*self.socket, Shutdown::Both);
-        let _ = self.listening.take().map(thread::JoinHandle::join);
+        let Some(listening) = self.listening.take() else { return };
+        // Otherwise, the thread ends by itself once it has reaped the server.
+        if wait_for_exit(|| listening.is_finished()) {
+            let _ = listening.join();
+        }
     }
+}
+
+/// Polls `has_exited` for up to [`END_TIMEOUT`], and returns its last result. Blocking.
+fn wait_for_exit(mut has_exited: impl FnMut() -> bool) -> bool {
+    let deadline = std::time::Instant::now() + END_TIMEOUT;
+    while !has_exited() {
+        if std::time::Instant::now() >= deadline {
+            return false;
+        }
+        thread::sleep(Duration::from_millis(1));
+    }
+    true
 }
 
 /// Forwards the server's reports until it exits or the socket is closed. Then kills and reaps the server.
