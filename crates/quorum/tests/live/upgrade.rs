@@ -63,6 +63,16 @@ async fn the_level_rises_under_a_leader_once_nobody_is_behind() {
 }
 
 #[tokio::test]
+async fn the_level_is_published_as_soon_as_the_cluster_is_known() {
+    let (coordinator, dir) = (harness::coordinator().await, tempfile::tempdir().unwrap());
+    let quorum = Quorum::new(options(&coordinator.hosts(), "n1", dir.path()));
+    let (handle, cancel) = (quorum.handle(), CancellationToken::new());
+    let _joined = quorum.connect(cancel.clone()).await.unwrap().join(cancel).await.unwrap();
+    let view = handle.view().borrow().clone();
+    assert_eq!((view.cluster.is_some(), view.level), (true, FEATURE_LEVEL));
+}
+
+#[tokio::test]
 async fn a_level_that_this_release_does_not_know_keeps_it_out() {
     let coordinator = harness::coordinator().await;
     let hosts = coordinator.hosts();
