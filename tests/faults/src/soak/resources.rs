@@ -28,6 +28,10 @@ const WORKER_MEMORY: Tolerance = Tolerance { share: 0.1, amount: 1.0 };
 const INTERPRETER_MEMORY: Tolerance = Tolerance { share: 0.1, amount: 8.0 };
 const DESCRIPTORS: Tolerance = Tolerance { share: 0.0, amount: 10.0 };
 const THREADS: Tolerance = Tolerance { share: 0.0, amount: 5.0 };
+/// A busy runtime retains the threads that its largest recent burst of blocking calls has needed.
+const POOL_THREADS: Tolerance = Tolerance { share: 0.5, amount: 10.0 };
+/// The names of the threads in a node's runtimes.
+const POOLS: [&str; 3] = ["taskd", "archive-io", "values-io"];
 /// The helpers include the running commands, whose number varies.
 const HELPERS: Tolerance = Tolerance { share: 0.25, amount: 8.0 };
 const DISK: Tolerance = Tolerance { share: 0.1, amount: 2.0 };
@@ -100,7 +104,11 @@ impl Resources {
                 helpers.clone().filter_map(|(pid, _)| usage::memory_mib(*pid, "RssAnon").ok());
             add("memory (MiB)", memory, judged(MEMORY));
             add("descriptors", count(daemon, "fd"), judged(DESCRIPTORS));
-            add("threads", count(daemon, "task"), judged(THREADS));
+            let threads = children(Path::new(&format!("/proc/{daemon}/task")));
+            let names = threads.iter().filter_map(|it| std::fs::read_to_string(it.join("comm")).ok());
+            let (pooled, dedicated): (Vec<_>, _) = names.partition(|name| POOLS.contains(&name.trim_end()));
+            add("threads", dedicated.len() as f64, judged(THREADS));
+            add("threads in pools", pooled.len() as f64, judged(POOL_THREADS));
             add("child processes", helpers.count() as f64, judged(HELPERS));
             add("memory of children (MiB)", helper_memory.sum(), judged(HELPERS));
             if index == STEADY {
