@@ -155,6 +155,8 @@ impl Schedules {
         engine.db().check_storage_key(key)?;
         engine.admit_definition(room, schedule_bytes(&new.spec))?;
         if before {
+            self.review_declaration(engine, now, key, room);
+            self.skip_while_staged(engine, now, key, room);
             // Due ticks become tasks while there is room.
             self.flush_ticks(engine, now, key, room);
             engine.change_schedule(key, |schedule| {

@@ -26,7 +26,7 @@ use crate::{Loaded, Schedules};
 const DESCRIBED_MAX: usize = 3;
 
 /// Upper bound on the size of a stored [`Declaration`] without its texts.
-const DECLARATION_BYTES: usize = 120;
+const DECLARATION_BYTES: usize = 140;
 
 /// The state of the background scan.
 #[derive(Debug, Default)]
@@ -93,6 +93,7 @@ impl Schedules {
                     return;
                 }
                 self.end_automatic_pause(engine, now, key);
+                let declaration = Declaration { is_staged: self.is_staged(key), ..declaration };
                 engine.change_schedule(key, |schedule| schedule.declaration = Some(Box::new(declaration)));
             }
             Some(Action::Share) => set_exclusive(engine, key, false),
@@ -120,8 +121,10 @@ impl Schedules {
     ) {
         let Some(schedule) = engine.db().schedule_at(key) else { return };
         let is_declared = matches!(evidence::about(engine, now, schedule), Evidence::Declared(_));
-        if is_new {
+        if is_new && is_declared {
             self.stage(engine, now, key);
+        } else if is_new {
+            self.expect_declaration(engine, now, schedule);
         }
         if let Some(loaded) = self.loaded.get_mut(&key) {
             if !is_new {
@@ -184,7 +187,7 @@ impl Schedules {
                 if let Some(loaded) = self.loaded.get_mut(&schedule.key()) {
                     loaded.declared_at = Some(now.at);
                 }
-                let declaration = evidence::declaration_of(app?, schedule);
+                let declaration = evidence::declaration_of(app?, schedule, self.is_staged(schedule.key()));
                 (schedule.declaration.as_deref() != Some(&declaration))
                     .then_some(Action::Declare(declaration))
             }

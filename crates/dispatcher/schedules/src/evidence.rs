@@ -52,7 +52,7 @@ pub(crate) fn about<'a>(engine: &'a Engine, now: Now, schedule: &'a Schedule) ->
 }
 
 /// Returns the record for a schedule that `app` declares.
-pub(crate) fn declaration_of(app: &AppDeclaration, schedule: &Schedule) -> Declaration {
+pub(crate) fn declaration_of(app: &AppDeclaration, schedule: &Schedule, is_staged: bool) -> Declaration {
     Declaration {
         app: app.name.clone(),
         entry_point: app.entry_point.clone(),
@@ -60,6 +60,7 @@ pub(crate) fn declaration_of(app: &AppDeclaration, schedule: &Schedule) -> Decla
         may_pause: app.pause_undeclared,
         is_exclusive: schedule.declaration.as_ref().is_some_and(|stored| stored.is_exclusive),
         has_paused: false,
+        is_staged,
     }
 }
 
@@ -82,7 +83,7 @@ fn declared<'a>(engine: &'a Engine, schedule: &Schedule) -> Option<Evidence<'a>>
         let Some(app) = &deployment.app else { continue };
         if is_owner(deployment, schedule) {
             // The record stays unchanged while any worker matches it, so that it does not alternate.
-            if stored == Some(&declaration_of(app, schedule)) {
+            if stored.is_some_and(|it| *it == declaration_of(app, schedule, it.is_staged)) {
                 return Some(Evidence::Declared(Some(app)));
             }
             of_owner = of_owner.or(Some(app));

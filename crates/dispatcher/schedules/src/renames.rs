@@ -1,7 +1,7 @@
 //! Runs each tick once while a deployment replaces the schedules of an application.
 //!
 //! Workers apply schedules one at a time. Until all are in effect, the added ones are *staged*: they skip the
-//! ticks that an omitted schedule runs.
+//! ticks that an omitted schedule runs. Their records say so, and a new leader continues the wait.
 //!
 //! A new leader cannot pause a schedule until all workers have had time to reconnect. Meanwhile, a schedule that
 //! it may have to pause skips the ticks that an identical one runs, and *defers* the others. The pause drops
@@ -29,7 +29,7 @@ pub(crate) struct Rename {
     staged: Option<Staged>,
     /// True if the previous leader may have left a deployment of the application unfinished.
     is_interrupted: bool,
-    /// True if that deployment may have added the schedule, which is staged once its declaration is known.
+    /// True if the schedule is to be staged once its worker reaches this leader. It defers its ticks until then.
     awaits_declaration: bool,
     /// Time at which the first of the deferred ticks was deferred, in Unix milliseconds.
     pub(crate) deferred_at_ms: Option<u64>,
@@ -45,7 +45,7 @@ struct Staged {
 }
 
 impl Schedules {
-    /// Finds the applications whose active schedules were declared by different versions of the code.
+    /// Finds the staged schedules, and the applications whose active schedules have different versions.
     pub(crate) fn recover_renames(&mut self, engine: &Engine) {
         let declared = || {
             let active = engine.db().schedules_after(None).filter(|it| may_pause(engine, it));
@@ -60,8 +60,25 @@ impl Schedules {
                 && let Some(loaded) = self.loaded.get_mut(&schedule.key())
             {
                 loaded.rename.is_interrupted = true;
-                loaded.rename.awaits_declaration = schedule.progress.last.is_none();
             }
+        }
+        for schedule in engine.db().schedules_after(None) {
+            if let Some(loaded) = self.loaded.get_mut(&schedule.key()) {
+                loaded.rename.awaits_declaration =
+                    schedule.declaration.as_ref().is_some_and(|it| it.is_staged);
+            }
+        }
+    }
+
+    /// Handles a new schedule whose worker may still be waiting for the previous leader.
+    pub(crate) fn expect_declaration(&mut self, engine: &Engine, now: Now, new: &Schedule) {
+        let may_be_replaced = |old: &Schedule| {
+            may_pause(engine, old)
+                && (&old.spec.task.kind, &old.spec.task.owner) == (&new.spec.task.kind, &new.spec.task.owner)
+                && matches!(evidence::about(engine, now, old), Evidence::None)
+        };
+        if let Some(loaded) = self.loaded.get_mut(&new.key()).filter(|it| !it.knows_workers(engine, now)) {
+            loaded.rename.awaits_declaration = engine.db().schedules_after(None).any(may_be_replaced);
         }
     }
 
@@ -89,6 +106,11 @@ impl Schedules {
         }
     }
 
+    /// Returns true if the schedule waits for the others of its version.
+    pub(crate) fn is_staged(&self, key: u128) -> bool {
+        self.loaded.get(&key).is_some_and(|loaded| loaded.rename.staged.is_some())
+    }
+
     /// Ends or extends the states in which a schedule waits for workers.
     pub(crate) fn update_rename(&mut self, engine: &Engine, now: Now, key: u128, evidence: &Evidence<'_>) {
         let Some(loaded) = self.loaded.get_mut(&key) else { return };
@@ -104,7 +126,9 @@ impl Schedules {
             self.stage(engine, now, key);
         }
         let has_ended = self.loaded.get(&key).is_some_and(|loaded| {
-            loaded.rename.staged.as_ref().is_some_and(|staged| {
+            // A predecessor may have run the deferred ticks.
+            let staged = loaded.rename.staged.as_ref().filter(|_| loaded.rename.deferred_at_ms.is_none());
+            staged.is_some_and(|staged| {
                 now.wall_ms > staged.until_ms
                     || self.are_all_in_effect(engine, app, loaded.next_ms.unwrap_or(u64::MAX))
             })
@@ -190,11 +214,13 @@ impl Schedules {
         let (schedule, loaded) = engine.db().schedule_at(key).zip(self.loaded.get(&key))?;
         // The ticks for which an earlier leader has created tasks must be recorded before a pause.
         let tick_ms = loaded.next_ms.filter(|ms| *ms > loaded.due_until_ms && *ms <= now.wall_ms)?;
-        if loaded.knows_workers(engine, now) || !may_pause(engine, schedule) {
+        if loaded.knows_workers(engine, now) {
             return None;
         }
         match evidence::about(engine, now, schedule) {
             Evidence::Declared(_) => None,
+            Evidence::None if loaded.rename.awaits_declaration => Some((tick_ms, None)),
+            _ if !may_pause(engine, schedule) => None,
             Evidence::Omitted(
                 omission @ Omission { successor: Some(Successor { app, has_task: true }), .. },
             ) => {

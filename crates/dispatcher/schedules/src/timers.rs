@@ -7,7 +7,6 @@ use cron::Ticks;
 use task_engine::{Control, Engine, Now, lock_key};
 
 use crate::backfills::Backfills;
-use crate::renames::Rename;
 use crate::ticks::TickError;
 use crate::{Loaded, Schedules};
 
@@ -57,6 +56,8 @@ impl Schedules {
 
     /// Parses the cron expression of a schedule and sets its timer.
     pub(crate) fn load_schedule(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
+        // Replacing the definition does not end a deployment.
+        let rename = self.loaded.get_mut(&key).map(|it| std::mem::take(&mut it.rename)).unwrap_or_default();
         self.unload_schedule(engine, key);
         let Some(schedule) = engine.db().schedule_at(key) else { return };
         let progress = schedule.progress;
@@ -77,7 +78,7 @@ impl Schedules {
                     declared_at: None,
                     applied_at: None,
                     reapplied_at: None,
-                    rename: Rename::default(),
+                    rename,
                 };
                 self.loaded.insert(key, loaded);
                 self.arm(engine, now, key);

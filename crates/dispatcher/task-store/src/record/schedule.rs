@@ -58,6 +58,9 @@ pub struct Declaration {
     /// True if the schedule is paused only because it is undeclared. Requires level 7.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub has_paused: bool,
+    /// True if a deployment has added or resumed the schedule, and has not yet applied all the others.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub is_staged: bool,
 }
 
 /// A backfill as it is stored with its schedule.

@@ -132,6 +132,14 @@ impl Site {
         self.pass(SETTLE_MS);
     }
 
+    /// Changes the leader. The worker `name` reaches the new one only after `absent_ms`.
+    fn fail_over_without(&mut self, name: &'static str, absent_ms: u64) {
+        let slow = self.workers.remove(name).unwrap();
+        self.leader.fail_over();
+        self.pass(absent_ms);
+        self.workers.insert(name, slow);
+    }
+
     fn execute(&mut self, command: ScheduleOrder) {
         self.leader.core.schedule_order(self.leader.now(), command, &mut 1_000_000).unwrap();
         self.leader.commit(usize::MAX);
@@ -240,10 +248,7 @@ fn both_schedules_run_until_the_last_declaring_worker_has_left_or_lost_its_lease
 fn a_leader_change_pauses_nothing_and_keeps_the_reason_for_a_pause() {
     let mut site = Site::deployed();
     site.start("v2", &code(&[]));
-    site.leader.fail_over();
-    let slow = site.workers.remove("v1").unwrap();
-    site.pass(20_000);
-    site.workers.insert("v1", slow);
+    site.fail_over_without("v1", 20_000);
     site.pass(SETTLE_MS);
     assert_eq!(site.view(OLD).counts.tasks, site.leader.ms / 5_000);
 

@@ -204,10 +204,7 @@ fn a_leader_change_before_the_pause_repeats_no_tick_while_the_workers_reconnect(
             site.start("v2", &code(&[NEW]));
             site.pass(2_000);
             site.workers.remove("v1");
-            let slow = site.workers.remove("v2").unwrap();
-            site.leader.fail_over();
-            site.pass(absent_ms);
-            site.workers.insert("v2", slow);
+            site.fail_over_without("v2", absent_ms);
             site.pass(SETTLE_MS);
             assert!(site.view(OLD).paused);
             site.assert_each_tick_ran_once();
@@ -218,15 +215,54 @@ fn a_leader_change_before_the_pause_repeats_no_tick_while_the_workers_reconnect(
 #[test]
 fn a_leader_change_between_the_requests_that_apply_several_schedules_repeats_no_tick() {
     let mut site = Site::deployed();
-    site.stop("v1");
-    site.connect("v2", &code(&[NEW, "shop-yearly"]));
-    site.cron = CHANGED;
-    site.apply(&code(&[NEW]));
-    let slow = site.workers.remove("v2").unwrap();
-    site.leader.fail_over();
-    site.pass(12_000);
-    site.workers.insert("v2", slow);
-    site.pass(1_000);
+    // A deployment adds a schedule, and its rollback resumes one that has run before.
+    for (old, new, name, cron, omitted) in [("v1", "v2", NEW, CHANGED, OLD), ("v2", "v1", OLD, SAME, NEW)] {
+        let last = format!("shop-yearly-{new}");
+        site.stop(old);
+        site.connect(new, &code(&[name, &last]));
+        site.cron = cron;
+        site.apply(&code(&[name]));
+        site.fail_over_without(new, 12_000);
+        site.pass(6_000);
+        site.cron = "@yearly";
+        site.apply(&code(&[&last]));
+        site.pass(SETTLE_MS);
+        assert!(site.view(omitted).paused);
+        site.assert_each_tick_ran_once();
+    }
+}
+
+#[test]
+fn a_leader_change_before_the_first_request_that_applies_a_schedule_repeats_no_tick() {
+    for schedules in [&[NEW][..], &[NEW, "shop-yearly"]] {
+        let mut site = Site::deployed();
+        site.stop("v1");
+        site.connect("v2", &code(schedules));
+        let slow = site.workers.remove("v2").unwrap();
+        site.leader.fail_over();
+        site.cron = CHANGED;
+        site.apply(&code(&[NEW]));
+        site.pass(12_000);
+        site.workers.insert("v2", slow);
+        site.pass(6_000);
+        site.cron = "@yearly";
+        site.apply(&code(&schedules[1..]));
+        site.pass(SETTLE_MS);
+        assert!(site.view(OLD).paused);
+        site.assert_each_tick_ran_once();
+    }
+}
+
+#[test]
+fn a_correction_of_an_unfinished_deployment_repeats_no_tick() {
+    let mut site = Site::deployed();
+    for (old, new, cron) in [("v1", "v2", CHANGED), ("v2", "v3", "0-55/5 * * * * *")] {
+        site.stop(old);
+        site.connect(new, &code(&[NEW, "shop-yearly"]));
+        site.cron = cron;
+        site.apply(&code(&[NEW]));
+        site.pass(6_000);
+    }
     site.cron = "@yearly";
     site.apply(&code(&["shop-yearly"]));
     site.pass(SETTLE_MS);
@@ -287,10 +323,7 @@ fn no_tick_is_lost_while_a_new_leader_waits_for_the_declaring_worker() {
             site.start("v1", &code(&[OLD]));
             site.start("v2", &code(&[]));
             site.pass(55_000);
-            let slow = site.workers.remove("v1").unwrap();
-            site.leader.fail_over();
-            site.pass(25_000);
-            site.workers.insert("v1", slow);
+            site.fail_over_without("v1", 25_000);
             site.pass(SETTLE_MS);
             assert_eq!(site.view(OLD).counts.tasks, site.leader.ms / period_ms);
         }
