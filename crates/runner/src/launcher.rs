@@ -228,7 +228,8 @@ fn command(program: &ShimProgram, withheld: &[String], stdin: OwnedFd) -> Comman
 /// Shims whose exit has not been reported yet, by number.
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<ShimExit>>>>;
 
-/// A running fork server. Dropping this terminates the server and joins the listener thread; the shims continue.
+/// A running fork server. Dropping this terminates the server, and waits up to [`END_TIMEOUT`] for the listener
+/// thread. The shims continue.
 #[derive(Debug)]
 struct Server {
     socket: Arc<OwnedFd>,
@@ -305,7 +306,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = shutdown(&*self.socket, Shutdown::Both);
         let Some(listening) = self.listening.take() else { return };
-        // Otherwise, the thread ends by itself once it has reaped the server.
+        // Otherwise, the thread exits once it has reaped the server.
         if wait_for_exit(|| listening.is_finished()) {
             let _ = listening.join();
         }
