@@ -308,7 +308,8 @@ def test_revoke_cancels_a_message_that_precedes_its_marker(
 def test_a_repeated_revoke_completes_an_interrupted_one(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     result = shop.echo.apply_async([1], countdown=3600)
     with monkeypatch.context() as patch, pytest.raises(kombu_errors.OperationalError):
-        patch.setattr(shop.app.backend._cluster, "submit_all", Mock(side_effect=RequestError("unavailable")))
+        unavailable = Mock(side_effect=RequestError("unavailable"))
+        patch.setattr(type(shop.app.backend._cluster), "submit_all", unavailable)
         result.revoke()
     result.revoke()
     site.wait_for(f"task_revoked {result.id}")
@@ -822,6 +823,7 @@ def test_each_declaration_returns_the_length_of_its_queue(other: Site) -> None:
         assert channel.queue_declare("unused").message_count == 0
         kombu.Queue("mail", channel=channel, on_declared=lambda _, count, __: counts.append(count)).declare()
         assert counts == [1]
+        assert channel.queue_purge("mail") == 1
     assert shop.app.control.purge() == 4
 
 

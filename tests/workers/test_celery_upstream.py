@@ -18,7 +18,8 @@ pytestmark = [pytest.mark.long, pytest.mark.parametrize("version", ["5.4.0", "5.
 
 SUITES = Path(__file__).parent
 FILES = ["t/integration/test_tasks.py", "t/integration/test_canvas.py"]
-PACKAGES = ["pydantic", "pytest==9.1.1", "pytest-rerunfailures==16.7", "pytest-timeout==2.4.0", "redis"]
+PYTEST = ["pytest==9.1.1", "pytest-rerunfailures==16.7", "pytest-timeout==2.4.0"]
+PACKAGES = ["django", "pydantic", "redis", *PYTEST]
 # The tests mostly wait, so the parts run concurrently, each with its own servers.
 SHARDS = 4
 RUN_S = 3000

@@ -6,7 +6,6 @@ import re
 import shutil
 import sys
 import sysconfig
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -47,8 +46,7 @@ def source_package(python: Path, name: str, version: str) -> Path:
         if is_empty:
             options = ["--quiet", "--no-deps", "--no-binary", name, "--dest", str(directory)]
             run([python, "-m", "pip", "download", *options, f"{name}=={version}"])
-            with tarfile.open(directory / f"{name}-{version}.tar.gz") as archive:
-                archive.extractall(directory, filter="data")
+            run(["tar", "--no-same-owner", "-xf", f"{name}-{version}.tar.gz"], directory)
     return directory / f"{name}-{version}"
 
 
