@@ -3,6 +3,7 @@
 `cargo xtask acceptance install --only application` runs the worker's unit under a real systemd.
 """
 
+import ast
 import contextlib
 import http.client
 import http.server
@@ -182,6 +183,8 @@ def test_fastapi_reports_each_state(terminal: Terminal) -> None:
     poll("the payment", lambda: request("GET", paid)[1]["state"] != "pending")
     assert request("GET", paid) == (200, {"state": "succeeded", "result": CHARGED})
     assert [request("GET", f"/payments/{id}")[0] for id in ("typo", "5" * 32)] == [404, 404]
+    node.close()
+    assert request("POST", "/orders/9/payment?customer=ada&cents=1200")[0] == 503
 
 
 def test_the_http_client_submits_once_despite_faults(
@@ -229,18 +232,20 @@ def test_the_http_client_submits_once_despite_faults(
 
     failed = terminal.attempt(client.replace('"retries": 3', '"retries": 0').replace("order-7", "order-8"))
     assert failed.returncode and "the bank is busy" in failed.stderr
+    reused = terminal.attempt(client.replace('"ada"', '"bob"'))
+    assert reused.returncode and '"differs":true' in reused.stderr
     rejected = terminal.attempt(client.replace("shop.charge", "bank.charge"))
     assert rejected.returncode and rejected.stderr.count('"forbidden"') == 1
 
 
 def test_dead_letters_are_stored_listed_and_retried(terminal: Terminal, tmp_path: Path) -> None:
-    terminal.start_node()
+    node = terminal.start_node()
     callback = block("recipes", "Dead letters", "python").replace("/srv/dead-letters", str(tmp_path))
     terminal.shop.write_text(terminal.shop.read_text() + callback)
     terminal.start("taskd-worker run shop:app --concurrency 1")
     id = terminal.evaluate("charge.using(retries=0).submit('ada', cents=1200).id")
-    letter = tmp_path / f"{id}.json"
-    stored = json.loads(poll("the letter", lambda: letter.exists() and letter.read_text()))
+    letter = tmp_path / f"{id}.txt"
+    stored = ast.literal_eval(poll("the letter", lambda: letter.exists() and letter.read_text()))
     assert stored["error"] == "the bank is busy"
     assert [*stored["args"], *stored["kwargs"].values()] == ["ada", 1200]
     listing, retry = block("recipes", "Dead letters", "sh").splitlines()
@@ -248,6 +253,10 @@ def test_dead_letters_are_stored_listed_and_retried(terminal: Terminal, tmp_path
     assert id[:12] in terminal.run(listing)
     terminal.run(retry)
     assert terminal.evaluate(f"charge.handle({id!r}).result(60)") == CHARGED
+
+    request = {"kind": "shop.charge", "worker": True, "payload": {"args": ["bob", 5]}}
+    id = node.post("/v1/tasks", request | {"on_failure_kind": "shop.charge.on_failure"})["id"]
+    poll("the letter of an HTTP request", (tmp_path / f"{id}.txt").exists)
 
 
 def test_holidays_are_skipped(terminal: Terminal, tmp_path: Path) -> None:

@@ -16,8 +16,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output;
 
-const ENABLE_HTTPS: &str = "run sudo taskd cluster update --https on each machine, or set http.listen and \
-    http.cert. For a proxy or a load balancer, pass --url";
+const ENABLE_HTTPS: &str = "run sudo taskd cluster update --https on each machine, or set http.cert and \
+    a non-loopback http.listen. For a proxy or a load balancer, pass --url";
 
 /// The content of a connection file. Its format is stable.
 #[derive(Serialize)]

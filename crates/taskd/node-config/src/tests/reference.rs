@@ -17,13 +17,13 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated from etc/taskd.toml, etc/access.toml and docs/examples by crates/taskd/node-config/src/tests/reference.rs. -->
 
+taskd has three configuration files, which all use TOML.
+
 | File | Contents | Applied with |
 |---|---|---|
 | [Node configuration file](#node-configuration-file) | Settings of one node | `taskd serve --config FILE` |
 | [Cluster configuration file](#cluster-configuration-file) | Virtual IPs, jobs, schedules, quotas and notification targets | `taskd config apply FILE` |
 | [Access rules file](#access-rules-file) | Roles of users, groups and tokens | `access.file` on every node |
-
-All three files use TOML.
 
 ## Node configuration file
 
