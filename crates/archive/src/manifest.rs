@@ -151,6 +151,9 @@ async fn synchronize(
         if stored.as_ref() != Some(&manifest) {
             let mut text = serde_json::to_vec_pretty(&manifest).map_err(Error::other)?;
             text.push(b'\n');
+            if !exists {
+                context.store.create_directory(cluster).await?;
+            }
             context.store.put_manifest(cluster, text.into()).await?;
         }
     }

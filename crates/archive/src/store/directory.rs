@@ -1,6 +1,7 @@
-//! The checks, listings and cleanup that only an archive in a directory needs.
+//! The checks, writes, listings and cleanup that only an archive in a directory needs.
 
 use std::fs::{self, DirBuilder, DirEntry};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -8,10 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
-use atomic_file::if_exists;
+use atomic_file::{AtomicFile, if_exists};
+use bytes::Bytes;
 use nix::sys::statvfs::statvfs;
-use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
+use object_store::{ObjectStore, PutMode};
 use proto::ClusterId;
 
 use super::error::{Error, Kind};
@@ -24,6 +26,8 @@ use crate::layout::{self, DAY_MS, FileName, Stream};
 const FREE_BYTES_MIN: u64 = 512 << 20;
 /// The maximum number of threads that check or list the directory.
 const THREADS_MAX: usize = 4;
+/// The maximum number of threads that write files.
+const WRITERS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -31,17 +35,28 @@ pub(super) struct Directory {
     /// The manifest and the ID in it, which show that the volume is mounted.
     required: Mutex<Option<(PathBuf, String)>>,
     blocking: Blocking,
+    writers: Blocking,
     meter: Arc<tokio::sync::Mutex<Meter>>,
 }
 
 impl Directory {
     pub(super) fn new(root: PathBuf) -> Self {
-        Self { root, required: Mutex::default(), blocking: Blocking::new(THREADS_MAX), meter: Arc::default() }
+        Self {
+            root,
+            required: Mutex::default(),
+            blocking: Blocking::new(THREADS_MAX),
+            writers: Blocking::new(WRITERS_MAX),
+            meter: Arc::default(),
+        }
     }
 
     pub(super) fn require(&self, path: String, id: &str) {
         *self.required.lock().unwrap_or_else(PoisonError::into_inner) =
             Some((self.root.join(path), id.to_owned()));
+    }
+
+    fn required(&self) -> Option<(PathBuf, String)> {
+        self.required.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Creates the directories of the archive and of `cluster`. Only the daemon's user can access new ones.
@@ -68,9 +83,32 @@ impl Directory {
                 }
                 Access::Value(_) | Access::Data | Access::Manifest => {}
             }
-            Ok(Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)) as Arc<dyn ObjectStore>)
+            Ok(Arc::new(LocalFileSystem::new_with_prefix(root)?) as Arc<dyn ObjectStore>)
         })
         .await
+    }
+
+    /// Writes a file durably. Unlike `object_store`, this never creates the current cluster's directory. A
+    /// write thus fails instead of using the mount point of a volume that has just been unmounted.
+    pub(super) async fn write(&self, path: String, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
+        let (root, destination) = (self.root.clone(), self.root.join(&path));
+        // The release marker of a predecessor's lost value may have no directory.
+        let current = self.required().and_then(|(manifest, _)| manifest.parent().map(Path::to_owned));
+        let is_current = current.is_none_or(|directory| destination.starts_with(directory));
+        let write = move || {
+            // Other nodes may be writing the same file.
+            let temporary = root.join(format!("{path}#{}", RandomState::new().hash_one(()) >> 32));
+            let file = AtomicFile::new(&destination, &temporary).default_mode();
+            let publish = || if mode == PutMode::Create { file.create(&bytes) } else { file.replace(&bytes) };
+            if if_exists(publish())?.is_some() {
+                return Ok(());
+            }
+            for (end, _) in path.match_indices('/').skip(usize::from(is_current)) {
+                create_missing(&root.join(&path[..end]))?;
+            }
+            publish()
+        };
+        self.writers.run(write).await.map_err(Error::from_write)
     }
 
     // The listings of `object_store` are not used, because one foreign file with an unusual name makes them fail.
@@ -145,7 +183,7 @@ impl Directory {
         work: impl FnOnce(&Path) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let root = self.root.clone();
-        let required = self.required.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let required = self.required();
         let checked = move || {
             if let Some((path, id)) = required.filter(|_| !matches!(access, Access::Manifest)) {
                 check_manifest(&path, &id)?;
@@ -170,7 +208,15 @@ fn check_manifest(path: &Path, id: &str) -> Result<(), Error> {
     }
 }
 
-/// Removes the old temporary files in `parent`. `object_store` names them after their destination, followed by `#` and a number.
+/// Creates a directory durably, unless it exists. Fails if its parent is missing.
+fn create_missing(path: &Path) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created.and_then(|()| atomic_file::sync_parent(path)),
+    }
+}
+
+/// Removes the old temporary files in `parent`, which are named `DESTINATION#NUMBER`.
 pub(super) fn remove_staged(
     root: &Path,
     parent: &str,

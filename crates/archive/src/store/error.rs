@@ -44,6 +44,14 @@ impl Error {
         Self { kind, message: message.to_string() }
     }
 
+    /// Classifies a failed write to a directory.
+    pub(super) fn from_write(error: std::io::Error) -> Self {
+        if error.kind() == std::io::ErrorKind::AlreadyExists {
+            return Self::new(Kind::Exists, error);
+        }
+        object_store::Error::Generic { store: "directory", source: error.into() }.into()
+    }
+
     /// Creates an error that callers handle only by reporting it and trying again.
     pub(crate) fn other(message: impl Display) -> Self {
         Self::new(Kind::Other, message)

@@ -248,13 +248,16 @@ impl Store {
         )
     }
 
-    /// Creates or replaces a cluster's `cluster.json`. Only this function creates the directory of an archive.
+    /// Creates the directory of a new archive, which must exist before its manifest is written.
+    pub(crate) async fn create_directory(&self, cluster: ClusterId) -> Result<(), Error> {
+        let Backend::Directory(directory) = &*self.0 else { return Ok(()) };
+        self.run("write", &layout::manifest(cluster), TIMEOUT, directory.create(cluster)).await
+    }
+
+    /// Creates or replaces a cluster's `cluster.json`.
     pub(crate) async fn put_manifest(&self, cluster: ClusterId, bytes: Bytes) -> Result<(), Error> {
         let path = layout::manifest(cluster);
         self.run("write", &path, TIMEOUT, async {
-            if let Backend::Directory(directory) = &*self.0 {
-                directory.create(cluster).await?;
-            }
             let (objects, key) = self.open(&path, Access::Manifest).await?;
             self.write(&*objects, &key, bytes, PutMode::Overwrite).await
         })
@@ -297,13 +300,15 @@ impl Store {
         bytes: Bytes,
         mode: PutMode,
     ) -> Result<(), Error> {
+        let s3 = match &*self.0 {
+            Backend::Directory(directory) => return directory.write(key.to_string(), bytes, mode).await,
+            Backend::Bucket(s3) => s3,
+        };
         let Err(error) = objects.put_opts(key, bytes.clone().into(), mode.clone().into()).await else {
             return Ok(());
         };
         let error = Error::from(error);
-        if let Backend::Bucket(s3) = &*self.0
-            && (error.kind == Kind::Denied || (error.kind == Kind::Unsupported && mode == PutMode::Overwrite))
-        {
+        if error.kind == Kind::Denied || (error.kind == Kind::Unsupported && mode == PutMode::Overwrite) {
             let retried = s3.put_toggling_checksums(key, bytes, mode).await;
             return retried.map_err(|second| if second.kind == Kind::Denied { error } else { second });
         }

@@ -32,13 +32,15 @@ pub struct AtomicFile<'a> {
     path: &'a Path,
     temporary: &'a Path,
     owner: Option<(u32, u32)>,
+    /// The mode of the new file, which the umask restricts.
+    initial_mode: u32,
     mode: Option<u32>,
 }
 
 impl<'a> AtomicFile<'a> {
     /// Prepares a write to `path` through the file `temporary`, which must be in the same directory.
     pub fn new(path: &'a Path, temporary: &'a Path) -> Self {
-        Self { path, temporary, owner: None, mode: None }
+        Self { path, temporary, owner: None, initial_mode: 0o600, mode: None }
     }
 
     /// Sets the file's user and group.
@@ -51,17 +53,22 @@ impl<'a> AtomicFile<'a> {
         Self { mode: Some(mode), ..self }
     }
 
+    /// Gives the file the permissions that the umask or the directory's default ACL allows.
+    pub fn default_mode(self) -> Self {
+        Self { initial_mode: 0o666, ..self }
+    }
+
     /// Writes the file, and replaces an existing one.
     ///
     /// # Errors
     /// Returns the error of the step that failed. If that is the directory sync, the new content is visible but not durable.
     pub fn replace(self, content: &[u8]) -> io::Result<()> {
-        let replaced = self.stage(content).and_then(|file| commit(&file, self.temporary, self.path));
+        let replaced = self.stage(content).and_then(|()| fs::rename(self.temporary, self.path));
         if replaced.is_err() {
             // The first error is the one to report.
             let _ = fs::remove_file(self.temporary);
         }
-        replaced
+        replaced.and_then(|()| sync_parent(self.path))
     }
 
     /// Writes the file, unless its name exists.
@@ -69,17 +76,18 @@ impl<'a> AtomicFile<'a> {
     /// # Errors
     /// As [`replace`](Self::replace), and [`io::ErrorKind::AlreadyExists`] if the name exists.
     pub fn create(self, content: &[u8]) -> io::Result<()> {
-        let staged = self.stage(content).and_then(|file| sync(&file));
         // Unlike a rename, a link never replaces a file.
-        let linked = staged.and_then(|()| fs::hard_link(self.temporary, self.path));
-        linked.and(fs::remove_file(self.temporary))?;
-        sync_parent(self.path)
+        let linked = self.stage(content).and_then(|()| fs::hard_link(self.temporary, self.path));
+        let removed = fs::remove_file(self.temporary);
+        linked.and_then(|()| sync_parent(self.path)).and(removed)
     }
 
-    fn stage(self, content: &[u8]) -> io::Result<File> {
+    /// Writes, syncs and closes the temporary file.
+    fn stage(self, content: &[u8]) -> io::Result<()> {
         if_exists(fs::remove_file(self.temporary))?;
         // An exclusive creation fails if a symbolic link has appeared in the meantime.
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(self.temporary)?;
+        let mut file =
+            File::options().write(true).create_new(true).mode(self.initial_mode).open(self.temporary)?;
         if let Some((uid, gid)) = self.owner {
             fchown(&file, Some(uid), Some(gid))?;
         }
@@ -87,7 +95,9 @@ impl<'a> AtomicFile<'a> {
             file.set_permissions(Permissions::from_mode(mode))?;
         }
         file.write_all(content)?;
-        Ok(file)
+        sync(&file)?;
+        // Some FUSE file systems store the file, and report an error, only when it is closed.
+        Ok(nix::unistd::close(file)?)
     }
 }
 

@@ -31,6 +31,15 @@ fn a_file_is_private_unless_a_mode_is_set() {
 }
 
 #[test]
+fn the_default_mode_is_that_of_an_ordinary_file() {
+    let (dir, path, temporary) = scene();
+    let ordinary = dir.path().join("ordinary");
+    fs::write(&ordinary, "new").unwrap();
+    AtomicFile::new(&path, &temporary).default_mode().create(b"new").unwrap();
+    assert_eq!(content_and_mode(&path), content_and_mode(&ordinary));
+}
+
+#[test]
 fn symbolic_links_are_not_followed() {
     let (dir, path, temporary) = scene();
     let other = dir.path().join("other");
