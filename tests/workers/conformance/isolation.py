@@ -57,9 +57,10 @@ def thousand_healthy_tasks_succeed_among_bad_ones(site: Site) -> None:
             assert failure(site.own, task).state == state, handler
     executions = [each for each in site.project.records.executions() if each.task in results]
     assert violations([Submission(task, n) for n, task in enumerate(healthy)], results, executions) == []
-    # In a shared process, some tasks are interrupted, but none of them twice.
+    # In a shared process, no task is interrupted twice. On a busy machine, the healthy tasks can all finish
+    # between the hazards, so `task_is_killed_for_a_neighbor_at_most_once` forces an interruption.
     calls = Counter(execution.task for execution in executions)
-    assert max(calls.values()) == (1 if site.runtime == PROCESS_POOL else 2)
+    assert max(calls.values()) <= (1 if site.runtime == PROCESS_POOL else 2)
 
 
 @worker_case
