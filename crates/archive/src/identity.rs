@@ -17,38 +17,44 @@ use tokio::time::timeout;
 use crate::context::{Context, SOURCE_TIMEOUT, Trust, call_dispatcher};
 use crate::layout::{self, Stream};
 use crate::location::Place;
+use crate::manifest;
 use crate::store::Error;
 
 /// The file in the data directory that contains the path of the manifest that the node has read.
 const MARKER: &str = "archive-seen";
 
 /// Fails if the storage, which has no manifest of `cluster`, should have one. `backlog` is set on the leader.
+/// After a restore, returns the predecessor whose manifest shows that the storage is the right one.
 pub(crate) async fn check_missing(
     context: &Context,
     cluster: ClusterId,
     backlog: Option<&Backlog>,
-) -> Result<(), Error> {
+) -> Result<Option<ClusterId>, Error> {
     let marked = marker(context).await?;
     if context.was_marked.load(Ordering::Relaxed) && marked.is_none() {
         // Deleting the marker is how release 0.3 starts a new archive.
-        return Ok(());
+        return Ok(None);
     }
-    if !is_lost(context, cluster, backlog, marked.as_deref()).await? {
-        return Ok(());
+    let Some(owner) = expected_owner(context, cluster, backlog, marked.as_deref()).await? else {
+        return Ok(None);
+    };
+    let id = backlog.and_then(|backlog| context.recorded_id(backlog, owner));
+    if owner != cluster && manifest::exists(context, owner, id.as_deref()).await? {
+        return Ok(Some(owner));
     }
     context.was_marked.store(marked.is_some(), Ordering::Relaxed);
     let problem = format!("{} does not contain the cluster's archive", context.options.location);
     Err(reject(context, &problem, backlog.map(|_| cluster)))
 }
 
-async fn is_lost(
+/// Returns the cluster whose manifest the storage must contain, if any.
+async fn expected_owner(
     context: &Context,
     cluster: ClusterId,
     backlog: Option<&Backlog>,
     marked: Option<&Path>,
-) -> Result<bool, Error> {
+) -> Result<Option<ClusterId>, Error> {
     let recorded = backlog.and_then(|backlog| context.recorded(backlog)).filter(|it| it.id.is_some());
-    // After a restore, the archive of a predecessor shows that the storage is the right one.
     let mut expected = Vec::from_iter(recorded.map(|it| it.cluster));
     if let Place::Directory(root) = &context.options.location.0 {
         let marked_here = marked.and_then(|path| path.parent()?.strip_prefix(root).ok()?.to_str());
@@ -65,12 +71,9 @@ async fn is_lost(
         }
     } else if !expected.is_empty() && !context.store.days(cluster, Stream::Tasks).await?.is_empty() {
         // Only the manifest was deleted, for example by a lifecycle rule.
-        return Ok(false);
+        return Ok(None);
     }
-    match expected.first() {
-        Some(owner) => Ok(*owner == cluster || context.store.manifest(*owner).await?.is_none()),
-        None => Ok(false),
-    }
+    Ok(expected.first().copied())
 }
 
 /// Fails if the archive with this ID is not the cluster's. `backlog` is set on the leader.
@@ -129,9 +132,13 @@ pub(crate) async fn record(
     let (mut is_separate, mut manifest) = (true, None);
     if let Place::Directory(root) = &context.options.location.0 {
         if context.is_private() {
-            let (root, data_dir) = (root.clone(), context.options.data_dir.clone());
-            let is_mounted = move || Ok(fs::metadata(root)?.dev() != fs::metadata(data_dir)?.dev());
-            is_separate = on_disk(context, is_mounted).await?;
+            // If the volume has just been unmounted, `root` would appear to be on the node's own disk.
+            let archive = root.join(cluster.to_string());
+            let data_dir = context.options.data_dir.clone();
+            let described =
+                |error| Error::other(format!("cannot read {}: {error}", context.options.location));
+            let is_mounted = move || Ok(fs::metadata(archive)?.dev() != fs::metadata(data_dir)?.dev());
+            is_separate = on_disk(context, is_mounted).await.map_err(described)?;
         }
         manifest = is_separate.then(|| root.join(layout::manifest(cluster)));
     }
@@ -146,10 +153,8 @@ pub(crate) async fn record(
             _ => drop(context.poll_backlog().await),
         }
     }
-    let is_known = context.lineage.borrow().as_ref().is_some_and(|known| known.id == id);
-    if context.was_marked.swap(false, Ordering::Relaxed) || !is_known {
-        mark(context, manifest).await;
-    }
+    context.was_marked.store(false, Ordering::Relaxed);
+    mark(context, manifest).await;
     Ok(())
 }
 
@@ -162,9 +167,11 @@ async fn marker(context: &Context) -> Result<Option<PathBuf>, Error> {
     on_disk(context, read).await
 }
 
+/// Writes or removes the marker, unless it is current.
 async fn mark(context: &Context, manifest: Option<PathBuf>) {
     let path = context.options.data_dir.join(MARKER);
     let write = move || match manifest.map(|manifest| format!("{}\n", manifest.display())) {
+        Some(text) if fs::read(&path).is_ok_and(|stored| stored == text.as_bytes()) => Ok(()),
         Some(text) => AtomicFile::new(&path, &path.with_extension("tmp")).replace(text.as_bytes()),
         None if path.exists() => fs::remove_file(&path),
         None => Ok(()),

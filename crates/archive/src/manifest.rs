@@ -121,9 +121,10 @@ async fn synchronize(
     let (exists, stored) = (file.is_some(), file.flatten());
     let known = context.lineage.borrow().clone().filter(|known| known.cluster == cluster);
     let mut trust = Trust::Verified;
+    let mut sibling = None;
     match &stored {
         Some(stored) if is_checked => trust = identity::check(context, cluster, backlog, &stored.id).await?,
-        None if is_checked && !exists => identity::check_missing(context, cluster, backlog).await?,
+        None if is_checked && !exists => sibling = identity::check_missing(context, cluster, backlog).await?,
         _ => {}
     }
     let mut manifest = match &stored {
@@ -152,7 +153,7 @@ async fn synchronize(
             let mut text = serde_json::to_vec_pretty(&manifest).map_err(Error::other)?;
             text.push(b'\n');
             if !exists {
-                context.store.create_directory(cluster).await?;
+                context.store.create_directory(cluster, sibling).await?;
             }
             context.store.put_manifest(cluster, text.into()).await?;
         }
@@ -232,6 +233,13 @@ fn not_found(context: &Context, wanted: ClusterId, others: &[ClusterId]) -> Stri
     }
     let others = if shown.is_empty() { "no other cluster".to_owned() } else { text::and(&shown) };
     format!("{} has no archive of cluster {wanted}; it contains {others}", context.options.location)
+}
+
+/// Returns whether the storage has a manifest of `cluster` with this `id`, if one is given. A corrupt
+/// manifest matches any ID.
+pub(crate) async fn exists(context: &Context, cluster: ClusterId, id: Option<&str>) -> Result<bool, Error> {
+    let Some(stored) = read(context, cluster).await? else { return Ok(false) };
+    Ok(stored.zip(id).is_none_or(|(stored, id)| stored.id == id))
 }
 
 /// Reads a cluster's manifest. Returns `None` if it is missing, and `Some(None)` if it is corrupt.

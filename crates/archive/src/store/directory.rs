@@ -11,6 +11,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use atomic_file::{AtomicFile, if_exists};
 use bytes::Bytes;
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{Mode, fstatat, mkdirat};
 use nix::sys::statvfs::statvfs;
 use object_store::local::LocalFileSystem;
 use object_store::{ObjectStore, PutMode};
@@ -29,11 +32,17 @@ const THREADS_MAX: usize = 4;
 /// The maximum number of threads that write files.
 const WRITERS_MAX: usize = 16;
 
+/// The manifest that shows that the volume is mounted.
+#[derive(Clone, Debug)]
+struct Required {
+    cluster: ClusterId,
+    id: String,
+}
+
 #[derive(Debug)]
 pub(super) struct Directory {
     root: PathBuf,
-    /// The manifest and the ID in it, which show that the volume is mounted.
-    required: Mutex<Option<(PathBuf, String)>>,
+    required: Mutex<Option<Required>>,
     blocking: Blocking,
     writers: Blocking,
     meter: Arc<tokio::sync::Mutex<Meter>>,
@@ -50,19 +59,23 @@ impl Directory {
         }
     }
 
-    pub(super) fn require(&self, path: String, id: &str) {
+    pub(super) fn require(&self, cluster: ClusterId, id: &str) {
         *self.required.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((self.root.join(path), id.to_owned()));
+            Some(Required { cluster, id: id.to_owned() });
     }
 
-    fn required(&self) -> Option<(PathBuf, String)> {
+    fn required(&self) -> Option<Required> {
         self.required.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Creates the directories of the archive and of `cluster`. Only the daemon's user can access new ones.
-    pub(super) async fn create(&self, cluster: ClusterId) -> Result<(), Error> {
-        let path = self.root.join(cluster.to_string());
-        self.run(Access::Manifest, move |_| {
+    /// Creates the directory of `cluster`, which only the daemon's user can access. Without a `sibling`, also
+    /// creates its parents.
+    pub(super) async fn create(&self, cluster: ClusterId, sibling: Option<ClusterId>) -> Result<(), Error> {
+        self.run(Access::Manifest, move |root| {
+            if let Some(sibling) = sibling {
+                return Ok(create_beside(root, &cluster.to_string(), sibling)?);
+            }
+            let path = root.join(cluster.to_string());
             let missing: Vec<_> = path.ancestors().take_while(|path| !path.exists()).collect();
             DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
             Ok(missing.into_iter().try_for_each(atomic_file::sync_parent)?)
@@ -88,13 +101,12 @@ impl Directory {
         .await
     }
 
-    /// Writes a file durably. Unlike `object_store`, this never creates the current cluster's directory. A
-    /// write thus fails instead of using the mount point of a volume that has just been unmounted.
+    /// Writes a file durably. Unlike `object_store`, this creates a cluster's directory only beside that
+    /// of the current cluster. A write thus fails instead of using the mount point of a volume that has just
+    /// been unmounted.
     pub(super) async fn write(&self, path: String, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
         let (root, destination) = (self.root.clone(), self.root.join(&path));
-        // The release marker of a predecessor's lost value may have no directory.
-        let current = self.required().and_then(|(manifest, _)| manifest.parent().map(Path::to_owned));
-        let is_current = current.is_none_or(|directory| destination.starts_with(directory));
+        let current = self.required().map(|required| required.cluster);
         let write = move || {
             // Other nodes may be writing the same file.
             let temporary = root.join(format!("{path}#{}", RandomState::new().hash_one(()) >> 32));
@@ -103,8 +115,15 @@ impl Directory {
             if if_exists(publish())?.is_some() {
                 return Ok(());
             }
-            for (end, _) in path.match_indices('/').skip(usize::from(is_current)) {
-                create_missing(&root.join(&path[..end]))?;
+            let mut parents = path.match_indices('/').map(|(end, _)| &path[..end]);
+            // The release marker of a predecessor's lost value may have no directory.
+            if let (Some(cluster), Some(current)) = (parents.next(), current)
+                && cluster != current.to_string()
+            {
+                create_beside(&root, cluster, current)?;
+            }
+            for parent in parents {
+                create_missing(&root.join(parent))?;
             }
             publish()
         };
@@ -185,8 +204,8 @@ impl Directory {
         let root = self.root.clone();
         let required = self.required();
         let checked = move || {
-            if let Some((path, id)) = required.filter(|_| !matches!(access, Access::Manifest)) {
-                check_manifest(&path, &id)?;
+            if let Some(Required { cluster, id }) = required.filter(|_| !matches!(access, Access::Manifest)) {
+                check_manifest(&root.join(layout::manifest(cluster)), &id)?;
             }
             work(&root)
         };
@@ -205,6 +224,19 @@ fn check_manifest(path: &Path, id: &str) -> Result<(), Error> {
         Ok(())
     } else {
         Err(changed("been replaced"))
+    }
+}
+
+/// Creates the private directory `name` in `root` durably, unless it exists. Fails unless `root` contains the
+/// manifest of `sibling`.
+fn create_beside(root: &Path, name: &str, sibling: ClusterId) -> io::Result<()> {
+    // Unlike the path, the descriptor cannot switch from the volume to its mount point after the check.
+    let volume = fs::File::open(root)?;
+    fstatat(&volume, layout::manifest(sibling).as_str(), AtFlags::empty())?;
+    match mkdirat(&volume, name, Mode::S_IRWXU) {
+        Ok(()) => atomic_file::sync_parent(&root.join(name)),
+        Err(Errno::EEXIST) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

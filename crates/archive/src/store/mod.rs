@@ -92,7 +92,7 @@ impl Store {
     /// volume would appear as an empty archive.
     pub(crate) fn require_manifest(&self, cluster: ClusterId, id: &str) {
         if let Backend::Directory(directory) = &*self.0 {
-            directory.require(layout::manifest(cluster), id);
+            directory.require(cluster, id);
         }
     }
 
@@ -106,14 +106,14 @@ impl Store {
         let within = TIMEOUT + Duration::from_secs(bytes.len() as u64 / UPLOAD_RATE_MIN);
         self.run("write", path, within, async {
             let (objects, key) = self.open(path, access).await?;
-            let put = match self.write(&*objects, &key, bytes.clone(), PutMode::Create).await {
+            let put = match self.write(path, bytes.clone(), PutMode::Create).await {
                 Ok(()) => Ok(Put::Created),
                 // A conflict with another request does not prove that the file exists.
                 Err(error) if matches!(error.kind, Kind::Exists | Kind::Unsupported) => {
                     if exists(&*objects, &key).await? {
                         Ok(Put::Existed)
                     } else if error.kind == Kind::Unsupported {
-                        self.write(&*objects, &key, bytes, PutMode::Overwrite).await?;
+                        self.write(path, bytes, PutMode::Overwrite).await?;
                         Ok(Put::Created)
                     } else {
                         Err(error)
@@ -137,12 +137,13 @@ impl Store {
         let day = format!("{}/{}", layout::directory(name.cluster, name.stream), layout::day(name.at_ms));
         let within = TIMEOUT + Duration::from_secs(length as u64 / UPLOAD_RATE_MIN);
         self.run("write to", &day, within, async {
-            let (objects, key) = self.open(&format!("{day}/probe"), Access::Upload(length as u64)).await?;
+            let path = format!("{day}/probe");
+            let (objects, key) = self.open(&path, Access::Upload(length as u64)).await?;
             // The request is conditional like that of a data file, because the condition may be what the server rejects.
             let bytes = Bytes::from(vec![0_u8; length]);
-            match self.write(&*objects, &key, bytes.clone(), PutMode::Create).await {
+            match self.write(&path, bytes.clone(), PutMode::Create).await {
                 Err(error) if matches!(error.kind, Kind::Exists | Kind::Unsupported) => {
-                    self.write(&*objects, &key, bytes, PutMode::Overwrite).await?;
+                    self.write(&path, bytes, PutMode::Overwrite).await?;
                 }
                 written => written?,
             }
@@ -248,20 +249,21 @@ impl Store {
         )
     }
 
-    /// Creates the directory of a new archive, which must exist before its manifest is written.
-    pub(crate) async fn create_directory(&self, cluster: ClusterId) -> Result<(), Error> {
+    /// Creates the directory of a new archive, which must exist before its manifest is written. With a
+    /// `sibling`, fails unless the volume contains that cluster's manifest.
+    pub(crate) async fn create_directory(
+        &self,
+        cluster: ClusterId,
+        sibling: Option<ClusterId>,
+    ) -> Result<(), Error> {
         let Backend::Directory(directory) = &*self.0 else { return Ok(()) };
-        self.run("write", &layout::manifest(cluster), TIMEOUT, directory.create(cluster)).await
+        self.run("write", &layout::manifest(cluster), TIMEOUT, directory.create(cluster, sibling)).await
     }
 
     /// Creates or replaces a cluster's `cluster.json`.
     pub(crate) async fn put_manifest(&self, cluster: ClusterId, bytes: Bytes) -> Result<(), Error> {
         let path = layout::manifest(cluster);
-        self.run("write", &path, TIMEOUT, async {
-            let (objects, key) = self.open(&path, Access::Manifest).await?;
-            self.write(&*objects, &key, bytes, PutMode::Overwrite).await
-        })
-        .await
+        self.run("write", &path, TIMEOUT, self.write(&path, bytes, PutMode::Overwrite)).await
     }
 
     /// Removes a directory's empty days and the remains of interrupted uploads, if they are from before `before_ms`.
@@ -293,23 +295,19 @@ impl Store {
     }
 
     /// Uploads an object. Object Lock requires a checksum that some other servers reject, so a bucket is tried both ways.
-    async fn write(
-        &self,
-        objects: &dyn ObjectStore,
-        key: &Path,
-        bytes: Bytes,
-        mode: PutMode,
-    ) -> Result<(), Error> {
+    async fn write(&self, path: &str, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
         let s3 = match &*self.0 {
-            Backend::Directory(directory) => return directory.write(key.to_string(), bytes, mode).await,
+            Backend::Directory(directory) => return directory.write(path.to_owned(), bytes, mode).await,
             Backend::Bucket(s3) => s3,
         };
-        let Err(error) = objects.put_opts(key, bytes.clone().into(), mode.clone().into()).await else {
+        let objects = s3.connect().await?;
+        let key = s3.key(path)?;
+        let Err(error) = objects.put_opts(&key, bytes.clone().into(), mode.clone().into()).await else {
             return Ok(());
         };
         let error = Error::from(error);
         if error.kind == Kind::Denied || (error.kind == Kind::Unsupported && mode == PutMode::Overwrite) {
-            let retried = s3.put_toggling_checksums(key, bytes, mode).await;
+            let retried = s3.put_toggling_checksums(&key, bytes, mode).await;
             return retried.map_err(|second| if second.kind == Kind::Denied { error } else { second });
         }
         Err(error)

@@ -11,7 +11,7 @@ async fn open(fixture: &Fixture) -> Store {
     let store = Store::new(&fixture.options.location);
     assert_eq!(store.manifest(CLUSTER).await, Ok(None));
     assert!(!fixture.root.exists(), "reading creates nothing");
-    store.create_directory(CLUSTER).await.unwrap();
+    store.create_directory(CLUSTER, None).await.unwrap();
     store.put_manifest(CLUSTER, Bytes::from_static(b"{}")).await.unwrap();
     store.require_manifest(CLUSTER, "a");
     store
@@ -55,12 +55,14 @@ async fn an_unmounted_directory_is_neither_empty_nor_created_again() {
 #[tokio::test]
 async fn a_write_that_has_passed_its_check_does_not_use_the_mount_point() {
     let fixture = Fixture::new();
-    let (store, name) = (open(&fixture).await, task_file(CLUSTER, NOW_MS, false));
-    let (objects, key) = store.open(&name.to_string(), Access::Upload(0)).await.unwrap();
+    let store = open(&fixture).await;
     fs::rename(&fixture.root, fixture.root.with_extension("away")).unwrap();
     fs::create_dir(&fixture.root).unwrap();
 
-    assert!(store.write(&*objects, &key, Bytes::new(), PutMode::Create).await.is_err());
+    for cluster in [CLUSTER, ClusterId::from_u128(0xc0)] {
+        let path = task_file(cluster, NOW_MS, false).to_string();
+        assert!(store.write(&path, Bytes::new(), PutMode::Create).await.is_err());
+    }
     // With a manifest, the mount point would be mistaken for the archive.
     assert!(store.put_manifest(CLUSTER, Bytes::from_static(b"{}")).await.is_err());
     assert_eq!(fs::read_dir(&fixture.root).unwrap().count(), 0);

@@ -41,6 +41,66 @@ async fn a_leader_waits_for_the_volume_even_after_an_upgrade_or_a_restore() {
 }
 
 #[tokio::test]
+async fn an_unmount_after_the_checks_leaves_the_mount_point_empty() {
+    for is_restored in [false, true] {
+        let fixture = Fixture::new();
+        let leader = open(&fixture).await;
+        let cluster = if is_restored { ClusterId::from_u128(2) } else { CLUSTER };
+        let away = fixture.root.with_extension("away");
+        let unmount_before_the_write = |manifest: &mut manifest::Manifest| {
+            manifest.cleaned_ms += 1;
+            fs::rename(&fixture.root, &away).unwrap();
+            fs::create_dir(&fixture.root).unwrap();
+        };
+        assert!(manifest::update(&leader, cluster, &unmount_before_the_write).await.is_err());
+        assert_eq!(fs::read_dir(&fixture.root).unwrap().count(), 0);
+
+        fs::rename(&away, &fixture.root).unwrap();
+        assert_eq!(manifest::update(&leader, cluster, &|_| ()).await, Ok(true));
+        assert!(fixture.root.join(layout::manifest(cluster)).exists());
+    }
+}
+
+#[tokio::test]
+async fn a_private_archive_that_disappears_is_not_recorded_as_local() {
+    let mut fixture = Fixture::new();
+    fixture.root = fixture.options.data_dir.join("archive");
+    fixture.options.location = Location::directory(&fixture.root);
+    let node = open(&fixture).await;
+    let unmount_after_the_read = |_: &mut manifest::Manifest| {
+        fs::rename(&fixture.root, fixture.root.with_extension("away")).unwrap();
+        fs::create_dir(&fixture.root).unwrap();
+    };
+    let error = manifest::update(&node, CLUSTER, &unmount_after_the_read).await.unwrap_err();
+    assert!(error.to_string().contains(fixture.root.to_str().unwrap()), "{error}");
+}
+
+#[tokio::test]
+async fn a_marker_that_could_not_be_written_is_written_later() {
+    let fixture = Fixture::new();
+    let marker = fixture.options.data_dir.join("archive-seen");
+    fs::create_dir(marker.with_extension("tmp")).unwrap();
+    let node = open(&fixture).await;
+    assert!(!marker.exists());
+
+    fs::remove_dir(marker.with_extension("tmp")).unwrap();
+    assert!(update(&node).await);
+    assert!(marker.exists());
+}
+
+#[tokio::test]
+async fn a_restored_cluster_rejects_another_archive_of_its_predecessor() {
+    let fixture = Fixture::new();
+    open(&fixture).await;
+    fixture.fake.supply().cluster = Some(ClusterId::from_u128(2));
+    fixture.fake.supply().predecessors = vec![CLUSTER];
+    unmount(&fixture);
+    fixture.plant(&layout::manifest(CLUSTER), STRAY);
+    assert!(try_open(&fixture).await.1.unwrap_err().contains("taskd archive adopt"));
+    assert_eq!(fs::read_dir(&fixture.root).unwrap().count(), 1);
+}
+
+#[tokio::test]
 async fn an_archive_under_the_mount_point_is_not_written_until_it_is_adopted() {
     let fixture = Fixture::new();
     let leader = open(&fixture).await;
