@@ -25,6 +25,9 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 /// The timeout of one run.
 const LIFE: Duration = Duration::from_secs(90);
 
+/// The interval between status requests during an expiry. Each request adds polls, and each poll adds a run.
+const STATUS_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The scenario that the node goes through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scene {
@@ -185,7 +188,7 @@ impl<'a> Stage<'a> {
     /// first.
     async fn play(&self, address: &str, begins: impl FnOnce()) {
         let client = Client::new(address.parse().unwrap());
-        let first = self.leads(&client, 0).await;
+        let first = wait_for_leader(&client).await;
         match (self.scene, &self.proxy) {
             (Scene::Work | Scene::Embedded, _) => {
                 begins();
@@ -200,7 +203,7 @@ impl<'a> Stage<'a> {
                 let (second, other) = self.start("n2", Failpoints::none()).await;
                 self.second.replace(Some(second));
                 let there = Client::new(other.parse().unwrap());
-                self.leads(&there, 0).await;
+                wait_for_leader(&there).await;
                 until("both are members", LIFE, async || {
                     client.status().await.ok().filter(|status| status.members.len() == 2)
                 })
@@ -215,7 +218,9 @@ impl<'a> Stage<'a> {
                 begins();
                 proxy.set(|faults| faults.forget_session = true);
                 proxy.cut();
-                self.leads(&client, first).await;
+                while serving_epoch(&client).await.is_none_or(|epoch| epoch <= first) {
+                    tokio::time::sleep(STATUS_INTERVAL).await;
+                }
             }
             (Scene::Silence, Some(proxy)) => {
                 run_stubborn(&client, self.dir).await;
@@ -231,15 +236,6 @@ impl<'a> Stage<'a> {
             (Scene::Expiry | Scene::Silence, None) => unreachable!("these have a proxy"),
         }
         client.close().await;
-    }
-
-    /// Waits until a leader serves in an epoch above `after`, and returns that epoch.
-    async fn leads(&self, client: &Client, after: u64) -> u64 {
-        until("somebody serves", LIFE, async || {
-            let leader = client.status().await.ok()?.leader?;
-            (leader.serving && leader.epoch.0 > after).then_some(leader.epoch.0)
-        })
-        .await
     }
 
     /// Checks that no process, task, partial file or lock remains, and no session or ephemeral node at the keeper.
@@ -268,6 +264,16 @@ impl<'a> Stage<'a> {
             .await;
         }
     }
+}
+
+async fn serving_epoch(client: &Client) -> Option<u64> {
+    let leader = client.status().await.ok()?.leader?;
+    leader.serving.then_some(leader.epoch.0)
+}
+
+/// Waits until a leader serves, and returns its epoch.
+async fn wait_for_leader(client: &Client) -> u64 {
+    until("a leader serves", LIFE, async || serving_epoch(client).await).await
 }
 
 /// Starts a task that ignores SIGTERM, and waits until it is running.
