@@ -2,13 +2,18 @@
 
 use std::fmt;
 
-use super::case::{Case, Peer};
+use super::case::{Case, Mode, Peer};
 use super::oracle::{Expectation, Path};
-use super::record::{Record, Task};
+use super::record::{Record, Status, Task};
 use super::user::Work;
 
 /// Seconds within which work has to start, and after which a stall has to show in the status.
 const PROGRESS_S: f64 = 20.0;
+/// The same bound for work if half of the leader's packets to or from ZooKeeper are lost. The leader tolerates
+/// two suspensions of up to 6 s, and its session may then have to expire.
+const LOSSY_PROGRESS_S: f64 = 30.0;
+/// Seconds without a commit after which the status reports a stall.
+const STALL_S: f64 = 5.0;
 /// Seconds after the fence within which a dead node's task has to run again: the expiry of its session, one more session timeout
 /// as the leader's margin, the drift, and a handover.
 const AFTER_FENCE_S: f64 = 15.0;
@@ -18,7 +23,7 @@ const HANDOVERS_MIN: usize = 2;
 /// A guarantee that a case checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// If a working leader is possible, submitted work starts within 20 s.
+    /// If a working leader is possible, submitted work starts within 20 s, or 30 s under heavy packet loss.
     Progress,
     /// After a stall of 20 s, no node reports `HEALTHY`.
     Status,
@@ -85,11 +90,19 @@ impl Rules<'_> {
         to - from > limit_s && to - from > limit_s + (self.lost)(from, to)
     }
 
+    /// Returns whether the link between the first leader and ZooKeeper loses half of its packets.
+    fn is_lossy(&self) -> bool {
+        let links = [(Peer::Leader, Peer::ZooKeeper), (Peer::ZooKeeper, Peer::Leader)];
+        matches!(self.case, Case::Network(_, _, Mode::Loss))
+            && links.iter().any(|link| self.case.flows().contains(link))
+    }
+
     fn progress(&self) -> Vec<String> {
+        let stall_s = if self.is_lossy() { LOSSY_PROGRESS_S } else { PROGRESS_S };
         let late = self.record.stream().filter(|_| !self.expected.leaders.is_empty()).filter_map(|task| {
-            let limit_s = PROGRESS_S + if self.awaits_fence(task) { self.fence_s } else { 0.0 };
-            if self.exceeds(task.submitted, self.record.resumed(task), PROGRESS_S) {
-                Some(format!("no task of this size started within {PROGRESS_S} s of {task}"))
+            let limit_s = stall_s + if self.awaits_fence(task) { self.fence_s } else { 0.0 };
+            if self.exceeds(task.submitted, self.record.resumed(task), stall_s) {
+                Some(format!("no task of this size started within {stall_s} s of {task}"))
             } else {
                 self.exceeds(task.submitted, task.started(), limit_s)
                     .then(|| format!("no start within {limit_s} s of {task}"))
@@ -109,7 +122,8 @@ impl Rules<'_> {
     }
 
     fn status(&self) -> Vec<String> {
-        let wrong = self.record.statuses.iter().filter(|status| status.is_healthy).filter_map(|status| {
+        let healthy = self.record.statuses.iter().filter(|status| status.is_healthy);
+        let wrong = healthy.filter(|status| !self.follows_opening(status)).filter_map(|status| {
             let stalled = self.record.stream().find(|task| {
                 self.record.resumed(task) > status.received
                     && self.exceeds(task.submitted, status.requested, PROGRESS_S)
@@ -120,6 +134,13 @@ impl Rules<'_> {
             ))
         });
         wrong.collect()
+    }
+
+    /// Returns whether a new leader had just opened the task log over a lossy link. That is a commit, and the
+    /// leader cannot know yet that the next ones will fail.
+    fn follows_opening(&self, status: &Status) -> bool {
+        let follows = |opened: &f64| *opened <= status.received && status.requested < opened + STALL_S;
+        self.is_lossy() && self.record.openings.iter().any(follows)
     }
 
     fn long_tasks(&self) -> impl Iterator<Item = &Task> {
@@ -183,7 +204,7 @@ impl Rules<'_> {
 #[cfg(test)]
 mod tests {
     use super::super::oracle::expect;
-    use super::super::record::{Run, Status};
+    use super::super::record::Run;
     use super::*;
 
     fn task(work: Work, node: Peer, submitted: f64, started: f64) -> Task {
@@ -226,6 +247,21 @@ mod tests {
         for (at, expected) in [(20.0, &[][..]), (22.0, &[Rule::Status]), (24.0, &[])] {
             let record = Record { statuses: vec![status(at, "n1")], ..stalled.clone() };
             assert_eq!(broken("nodes-zookeeper/out/mtu", record, 0.0), expected, "{at}");
+        }
+    }
+
+    #[test]
+    fn heavy_loss_extends_the_bound_and_excuses_the_first_status_of_a_term() {
+        let stalled = |until| of(&[task(Work::Large, Peer::Third, 1.0, until)]);
+        assert_eq!(broken("leader-host/out/loss", stalled(30.0), 0.0), []);
+        assert_eq!(broken("leader-host/out/loss", stalled(32.0), 0.0), [Rule::Progress]);
+        assert_eq!(broken("follower-follower/both/loss", stalled(30.0), 0.0), [Rule::Progress]);
+        let wrong = &[Rule::Status][..];
+        for (mode, at, expected) in
+            [("loss", 29.0, wrong), ("loss", 34.0, &[]), ("loss", 36.0, wrong), ("drop", 34.0, wrong)]
+        {
+            let record = Record { statuses: vec![status(at, "n1")], openings: vec![30.0], ..stalled(50.0) };
+            assert_eq!(broken(&format!("nodes-zookeeper/in/{mode}"), record, 0.0), expected, "{mode} {at}");
         }
     }
 
