@@ -38,8 +38,14 @@ TIMEOUT_S = 60
 BACKEND = "redis-replacement"
 BACKEND_ALIASES[BACKEND] = "taskd_worker.celery:Backend"
 
-# A timeout in the client would lose the observation that arrives at the same moment.
-redis = Redis(os.environ["REDIS_HOST"], int(os.environ["REDIS_PORT"]), socket_timeout=None)
+
+def connect_to_redis():
+    """The client's default timeout interrupts the tests' blocking reads, and could lose an observation."""
+    return Redis(os.environ["REDIS_HOST"], int(os.environ["REDIS_PORT"]), socket_timeout=None)
+
+
+redis = connect_to_redis()
+tasks.get_redis_connection = connect_to_redis
 
 
 @pytest.hookimpl(tryfirst=True)
