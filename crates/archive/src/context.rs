@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use crate::blocking::Blocking;
 use crate::health::{Activity, Health};
+use crate::identity::Marking;
 use crate::index::{self, Index, Scope};
 use crate::lineage::Lineage;
 use crate::options::Options;
@@ -68,6 +69,8 @@ pub(crate) struct Context {
     pub(crate) trust: watch::Sender<Trust>,
     /// Whether the marker in the data directory existed when the archive was found missing.
     pub(crate) was_marked: AtomicBool,
+    /// The latest attempt to update the marker.
+    pub(crate) marking: Mutex<Option<Marking>>,
 }
 
 impl Context {
@@ -102,6 +105,7 @@ impl Context {
             lineage: watch::Sender::new(None),
             trust: watch::Sender::new(Trust::Unverified),
             was_marked: AtomicBool::new(false),
+            marking: Mutex::default(),
             options,
         }
     }

@@ -23,6 +23,13 @@ use crate::store::Error;
 /// The file in the data directory that contains the path of the manifest that the node has read.
 const MARKER: &str = "archive-seen";
 
+/// An attempt to update the marker.
+#[derive(Debug)]
+pub(crate) struct Marking {
+    manifest: Option<PathBuf>,
+    has_succeeded: bool,
+}
+
 /// Fails if the storage, which has no manifest of `cluster`, should have one. `backlog` is set on the leader.
 /// After a restore, returns the predecessor whose manifest shows that the storage is the right one.
 pub(crate) async fn check_missing(
@@ -38,12 +45,18 @@ pub(crate) async fn check_missing(
     let Some(owner) = expected_owner(context, cluster, backlog, marked.as_deref()).await? else {
         return Ok(None);
     };
-    let id = backlog.and_then(|backlog| context.recorded_id(backlog, owner));
-    if owner != cluster && manifest::exists(context, owner, id.as_deref()).await? {
-        return Ok(Some(owner));
-    }
+    let url = &context.options.location;
+    let expected = backlog.and_then(|backlog| context.recorded_id(backlog, owner));
+    let found = if owner == cluster { None } else { manifest::read(context, owner).await? };
+    // A corrupt manifest matches any ID.
+    let problem = match found.map(|stored| stored.zip(expected)) {
+        None => format!("{url} does not contain the cluster's archive"),
+        Some(Some((stored, expected))) if stored.id != expected => {
+            format!("{url} contains archive {} instead of the snapshot's archive {expected}", stored.id)
+        }
+        Some(_) => return Ok(Some(owner)),
+    };
     context.was_marked.store(marked.is_some(), Ordering::Relaxed);
-    let problem = format!("{} does not contain the cluster's archive", context.options.location);
     Err(reject(context, &problem, backlog.map(|_| cluster)))
 }
 
@@ -153,7 +166,10 @@ pub(crate) async fn record(
             _ => drop(context.poll_backlog().await),
         }
     }
-    context.was_marked.store(false, Ordering::Relaxed);
+    // The operator may have deleted the marker.
+    if context.was_marked.swap(false, Ordering::Relaxed) {
+        *context.marking.lock().await = None;
+    }
     mark(context, manifest).await;
     Ok(())
 }
@@ -167,16 +183,23 @@ async fn marker(context: &Context) -> Result<Option<PathBuf>, Error> {
     on_disk(context, read).await
 }
 
-/// Writes or removes the marker, unless it is current.
+/// Writes or removes the marker, unless that has already succeeded. A repeated failure is not logged.
 async fn mark(context: &Context, manifest: Option<PathBuf>) {
+    let mut marking = context.marking.lock().await;
+    let previous = marking.as_ref().filter(|last| last.manifest == manifest).map(|last| last.has_succeeded);
+    if previous == Some(true) {
+        return;
+    }
     let path = context.options.data_dir.join(MARKER);
-    let write = move || match manifest.map(|manifest| format!("{}\n", manifest.display())) {
-        Some(text) if fs::read(&path).is_ok_and(|stored| stored == text.as_bytes()) => Ok(()),
+    let text = manifest.as_ref().map(|manifest| format!("{}\n", manifest.display()));
+    let write = move || match text {
         Some(text) => AtomicFile::new(&path, &path.with_extension("tmp")).replace(text.as_bytes()),
         None if path.exists() => fs::remove_file(&path),
         None => Ok(()),
     };
-    if let Err(error) = on_disk(context, write).await {
+    let written = on_disk(context, write).await;
+    *marking = Some(Marking { manifest, has_succeeded: written.is_ok() });
+    if let (Err(error), None) = (written, previous) {
         tracing::warn!(%error, "failed to write {MARKER} in the data directory");
     }
 }

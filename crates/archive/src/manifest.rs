@@ -29,7 +29,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     format: u64,
-    id: String,
+    pub(crate) id: String,
     #[serde(default)]
     predecessors: Vec<Predecessor>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -235,15 +235,8 @@ fn not_found(context: &Context, wanted: ClusterId, others: &[ClusterId]) -> Stri
     format!("{} has no archive of cluster {wanted}; it contains {others}", context.options.location)
 }
 
-/// Returns whether the storage has a manifest of `cluster` with this `id`, if one is given. A corrupt
-/// manifest matches any ID.
-pub(crate) async fn exists(context: &Context, cluster: ClusterId, id: Option<&str>) -> Result<bool, Error> {
-    let Some(stored) = read(context, cluster).await? else { return Ok(false) };
-    Ok(stored.zip(id).is_none_or(|(stored, id)| stored.id == id))
-}
-
 /// Reads a cluster's manifest. Returns `None` if it is missing, and `Some(None)` if it is corrupt.
-async fn read(context: &Context, cluster: ClusterId) -> Result<Option<Option<Manifest>>, Error> {
+pub(crate) async fn read(context: &Context, cluster: ClusterId) -> Result<Option<Option<Manifest>>, Error> {
     match context.store.manifest(cluster).await {
         Ok(Some(bytes)) => Manifest::parse(&bytes, &layout::manifest(cluster)).map(Some),
         Err(error) if !error.is_corrupt() => Err(error),

@@ -96,8 +96,12 @@ async fn a_restored_cluster_rejects_another_archive_of_its_predecessor() {
     fixture.fake.supply().predecessors = vec![CLUSTER];
     unmount(&fixture);
     fixture.plant(&layout::manifest(CLUSTER), STRAY);
-    assert!(try_open(&fixture).await.1.unwrap_err().contains("taskd archive adopt"));
+    let (leader, opened) = try_open(&fixture).await;
+    assert!(opened.unwrap_err().contains("bad instead of the snapshot's archive"));
     assert_eq!(fs::read_dir(&fixture.root).unwrap().count(), 1);
+
+    manifest::adopt(&leader, ClusterId::from_u128(2)).await.unwrap();
+    assert!(leader.current_lineage().unwrap().readable().contains(&CLUSTER));
 }
 
 #[tokio::test]
