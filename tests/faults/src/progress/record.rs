@@ -58,8 +58,8 @@ pub(super) struct Record {
     pub(super) statuses: Vec<Status>,
     /// The node and the beginning of each term after the first.
     pub(super) changes: Vec<(String, f64)>,
-    /// The time at which each leader had opened and replayed the task log.
-    pub(super) openings: Vec<f64>,
+    /// Each leader, with the time at which it had opened and replayed the task log.
+    pub(super) openings: Vec<(Peer, f64)>,
     /// Findings of the checkers of tasks and of leadership.
     pub(super) unsafe_events: Vec<String>,
 }
@@ -125,9 +125,12 @@ impl Record {
         let leadership = history::check(lives, timing);
         let terms = leadership.terms.iter().map(|term| (term.node.clone(), time(term.claimed.as_nanos())));
         record.changes = terms.filter(|(_, claimed)| *claimed > 0.0).collect();
-        let events = lives.iter().flat_map(|life| life.text.lines());
-        let openings = events.filter_map(|line| line.split_once(" open dispatcher ")?.0.parse().ok());
-        record.openings = openings.map(time).collect();
+        for node in Peer::NODES {
+            let events =
+                lives.iter().filter(|life| life.node == node.name()).flat_map(|life| life.text.lines());
+            let openings = events.filter_map(|line| line.split_once(" open dispatcher ")?.0.parse().ok());
+            record.openings.extend(openings.map(|ns| (node, time(ns))));
+        }
         record.unsafe_events.extend(leadership.violations.iter().map(ToString::to_string));
         let jobs: Vec<_> =
             record.tasks.iter().map(|task| Job { name: task.name.clone(), ..Job::default() }).collect();

@@ -9,7 +9,7 @@ use super::user::Work;
 
 /// Seconds within which work has to start, and after which a stall has to show in the status.
 const PROGRESS_S: f64 = 20.0;
-/// The same bound for work if half of the leader's packets to or from ZooKeeper are lost. The leader tolerates
+/// The bound for work if half of the leader's packets to or from ZooKeeper are lost. The leader tolerates
 /// two suspensions of up to 6 s, and its session may then have to expire.
 const LOSSY_PROGRESS_S: f64 = 30.0;
 /// Seconds without a commit after which the status reports a stall.
@@ -25,7 +25,7 @@ const HANDOVERS_MIN: usize = 2;
 pub(super) enum Rule {
     /// If a working leader is possible, submitted work starts within 20 s, or 30 s under heavy packet loss.
     Progress,
-    /// After a stall of 20 s, no node reports `HEALTHY`.
+    /// After a stall of 20 s, no node reports `HEALTHY`, unless a leader with a lossy link has just begun.
     Status,
     /// Attempts and terms do not overlap, and acknowledged tasks succeed.
     Safety,
@@ -90,15 +90,15 @@ impl Rules<'_> {
         to - from > limit_s && to - from > limit_s + (self.lost)(from, to)
     }
 
-    /// Returns whether the link between the first leader and ZooKeeper loses half of its packets.
-    fn is_lossy(&self) -> bool {
-        let links = [(Peer::Leader, Peer::ZooKeeper), (Peer::ZooKeeper, Peer::Leader)];
+    /// Returns whether the link between a node and ZooKeeper loses half of its packets.
+    fn is_lossy(&self, node: Peer) -> bool {
+        let links = [(node, Peer::ZooKeeper), (Peer::ZooKeeper, node)];
         matches!(self.case, Case::Network(_, _, Mode::Loss))
             && links.iter().any(|link| self.case.flows().contains(link))
     }
 
     fn progress(&self) -> Vec<String> {
-        let stall_s = if self.is_lossy() { LOSSY_PROGRESS_S } else { PROGRESS_S };
+        let stall_s = if self.is_lossy(Peer::Leader) { LOSSY_PROGRESS_S } else { PROGRESS_S };
         let late = self.record.stream().filter(|_| !self.expected.leaders.is_empty()).filter_map(|task| {
             let limit_s = stall_s + if self.awaits_fence(task) { self.fence_s } else { 0.0 };
             if self.exceeds(task.submitted, self.record.resumed(task), stall_s) {
@@ -139,8 +139,8 @@ impl Rules<'_> {
     /// Returns whether a new leader had just opened the task log over a lossy link. That is a commit, and the
     /// leader cannot know yet that the next ones will fail.
     fn follows_opening(&self, status: &Status) -> bool {
-        let follows = |opened: &f64| *opened <= status.received && status.requested < opened + STALL_S;
-        self.is_lossy() && self.record.openings.iter().any(follows)
+        let follows = |opened: f64| opened <= status.received && status.requested < opened + STALL_S;
+        self.record.openings.iter().any(|(node, opened)| self.is_lossy(*node) && follows(*opened))
     }
 
     fn long_tasks(&self) -> impl Iterator<Item = &Task> {
@@ -251,17 +251,25 @@ mod tests {
     }
 
     #[test]
-    fn heavy_loss_extends_the_bound_and_excuses_the_first_status_of_a_term() {
+    fn heavy_loss_extends_the_bound_and_excuses_the_start_of_a_term() {
         let stalled = |until| of(&[task(Work::Large, Peer::Third, 1.0, until)]);
         assert_eq!(broken("leader-host/out/loss", stalled(30.0), 0.0), []);
         assert_eq!(broken("leader-host/out/loss", stalled(32.0), 0.0), [Rule::Progress]);
         assert_eq!(broken("follower-follower/both/loss", stalled(30.0), 0.0), [Rule::Progress]);
         let wrong = &[Rule::Status][..];
-        for (mode, at, expected) in
-            [("loss", 29.0, wrong), ("loss", 34.0, &[]), ("loss", 36.0, wrong), ("drop", 34.0, wrong)]
-        {
-            let record = Record { statuses: vec![status(at, "n1")], openings: vec![30.0], ..stalled(50.0) };
-            assert_eq!(broken(&format!("nodes-zookeeper/in/{mode}"), record, 0.0), expected, "{mode} {at}");
+        for (case, at, expected) in [
+            ("nodes-zookeeper/in/loss", 24.0, wrong),
+            ("nodes-zookeeper/in/loss", 29.0, &[]),
+            ("nodes-zookeeper/in/loss", 30.5, wrong),
+            ("nodes-zookeeper/in/drop", 29.0, wrong),
+            ("leader-zookeeper/in/loss", 29.0, wrong),
+        ] {
+            let (statuses, openings) = (vec![status(at, "n1")], vec![(Peer::Follower, 25.0)]);
+            assert_eq!(
+                broken(case, Record { statuses, openings, ..stalled(31.0) }, 0.0),
+                expected,
+                "{case} {at}"
+            );
         }
     }
 
