@@ -20,14 +20,14 @@ const STOP_WITHIN: Duration = Duration::from_secs(5);
 const SAME_REQUEST: Duration = Duration::from_millis(300);
 
 pub(super) fn main(args: &KeeperArgs) -> Result<Exit, Failure> {
+    // Install the handlers first: until then, SIGTERM terminates the process without a message.
+    let signals =
+        Signals::listen().map_err(|error| died(&format!("cannot install signal handlers: {error}")))?;
     // The server has its own threads; this one only waits for it and for signals.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| died(&format!("cannot start the async runtime: {error}")))?;
-    // Install the handlers first: until then, SIGTERM terminates the process without a message.
-    let signals = runtime.block_on(async { Signals::listen() });
-    let signals = signals.map_err(|error| died(&format!("cannot install signal handlers: {error}")))?;
     let format = match args.log_format {
         Lines::Human => LogFormat::Human,
         Lines::Json => LogFormat::Json,

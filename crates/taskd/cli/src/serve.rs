@@ -34,6 +34,9 @@ const LEFTOVERS_WITHIN: Duration = Duration::from_millis(100);
 type Load = Arc<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
 
 pub(super) fn main(args: &ServeArgs) -> Result<Exit, Failure> {
+    // Install the handlers first: until then, SIGTERM terminates the process without a message.
+    let signals = Signals::listen().map_err(|error| died(error.into()))?;
+    let hangup = Hangup::listen().map_err(|error| died(error.into()))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .event_interval(EVENT_INTERVAL)
@@ -41,11 +44,7 @@ pub(super) fn main(args: &ServeArgs) -> Result<Exit, Failure> {
         .enable_all()
         .build()
         .map_err(|error| died(error.into()))?;
-    // Install the handlers first: until then, SIGTERM terminates the process without a message.
-    let signals = runtime
-        .block_on(async { Ok((Signals::listen()?, Hangup::listen()?)) })
-        .map_err(|error: std::io::Error| died(error.into()))?;
-    let done = configured(args, &runtime, signals);
+    let done = configured(args, &runtime, (signals, hangup));
     runtime.shutdown_timeout(LEFTOVERS_WITHIN);
     done
 }

@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 use std::os::unix::process::ExitStatusExt;
+use std::process::Command;
 use std::time::Duration;
 
+use crate::support::node::TASKD;
 use crate::support::{Cluster, Node, NodeConfig, SOON, free_addresses, processes_with};
-use harness::until;
+use harness::{Daemon, until};
 use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
@@ -67,6 +69,36 @@ async fn during_boot_with_zookeeper_unreachable() {
             node.spawn();
             let after = moments.pass(range).await;
             stops(&mut node, 1, &[0], &format!("{hosts}, {after:?} after the start")).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn while_the_signal_handlers_are_installed() {
+    if !harness::process::succeeds(Command::new("strace").arg("-V")) {
+        return harness::skip("injecting a signal needs strace: apt-get install strace");
+    }
+    let address = free_addresses(1).remove(0);
+    for command in [&["serve", "--embedded"][..], &["keeper"]] {
+        // The signal follows each call in turn, and terminates the process until a call installs its handler.
+        for call in 1.. {
+            let dir = tempfile::tempdir().unwrap();
+            let mut strace = Command::new("strace");
+            strace.args(["-D", "-e", "trace=rt_sigaction", "-e"]);
+            strace.arg(format!("inject=rt_sigaction:signal=SIGTERM:when={call}"));
+            strace
+                .arg(TASKD)
+                .args(command)
+                .args(["--listen", &address, "--data-dir"])
+                .arg(dir.path().join("data"));
+            let mut daemon = Daemon::new(command[0], dir.path().join("log"));
+            daemon.start(&mut strace).unwrap();
+            let what = format!("{} exits after a signal at call {call}", command[0]);
+            let status = until(&what, SOON, async || daemon.ended().unwrap()).await;
+            if status.signal() != Some(15) {
+                assert!(status.success(), "{what}: {status}\n{}", daemon.last_words());
+                break;
+            }
         }
     }
 }
