@@ -147,6 +147,20 @@ it("reports a relay process that cannot start, without credentials", async (t) =
   ]);
 });
 
+it("stops a standalone relay whose import never finishes", async (t) => {
+  const directory = temporaryDirectory();
+  t.after(() => rmSync(directory, { recursive: true }));
+  const source = 'console.log("importing"); await new Promise(() => setInterval(() => {}, 1000));';
+  writeFileSync(join(directory, "shop.mjs"), source);
+  const relay = taskdWorker(["relay", "shop.mjs"], directory);
+  t.after(() => relay.child.kill("SIGKILL"));
+  await relay.printed(/importing/);
+  relay.child.kill("SIGTERM");
+  await until("the exit", () => relay.child.exitCode !== null);
+  assert.equal(await relay.exitCode, 0);
+  assert.equal(relay.output, "importing\n");
+});
+
 it("reports a relay process that is slow to start, until it has started", async (t) => {
   const target = appWithRelay(t, "");
   const options = { execArgv: [], target, name: "test" } as unknown as WorkerOptions;

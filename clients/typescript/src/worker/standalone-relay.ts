@@ -33,10 +33,17 @@ export async function standaloneRelay(
       timeout: REPORT_MS_MAX,
     });
   };
+  // An import cannot be cancelled, and may never finish.
+  const quit = (): never => process.off("exit", report).exit(0);
+  const onLoaded = (): void => {
+    process.off("exit", report);
+    signal.removeEventListener("abort", quit);
+  };
   process.on("uncaughtExceptionMonitor", record).on("exit", report);
+  signal.addEventListener("abort", quit);
   try {
     await preload(imports);
-    await relay(target, name, signal, undefined, () => process.off("exit", report));
+    await relay(target, name, signal, undefined, onLoaded);
   } catch (error) {
     record(error);
     throw error;
