@@ -23,5 +23,5 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    cli::main().into()
+    cli::main(|| mimalloc::collect(true)).into()
 }

@@ -10,6 +10,7 @@ use node::telemetry;
 
 use super::args::{KeeperArgs, Lines};
 use super::failure::Failure;
+use super::memory;
 use super::signals::Signals;
 use crate::exit::Exit;
 
@@ -19,7 +20,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// Longest time between two signals that count as one request.
 const SAME_REQUEST: Duration = Duration::from_millis(300);
 
-pub(super) fn main(args: &KeeperArgs) -> Result<Exit, Failure> {
+pub(super) fn main(args: &KeeperArgs, release_memory: fn()) -> Result<Exit, Failure> {
     // Install the handlers first: until then, SIGTERM terminates the process without a message.
     let signals =
         Signals::listen().map_err(|error| died(&format!("cannot install signal handlers: {error}")))?;
@@ -34,7 +35,7 @@ pub(super) fn main(args: &KeeperArgs) -> Result<Exit, Failure> {
     };
     let log = telemetry::install(&Log { format, level: args.log_level.clone() })
         .map_err(|error| Failure::new(Exit::Usage, format!("--log-level: {error}")))?;
-    let done = runtime.block_on(run(args, signals));
+    let done = runtime.block_on(memory::releasing(release_memory, run(args, signals)));
     log.flush();
     done
 }

@@ -36,6 +36,7 @@ mod kept_steps;
 mod list;
 mod machines;
 mod maintenance;
+mod memory;
 mod node;
 mod node_file;
 mod notify;
@@ -81,8 +82,9 @@ pub use self::exit::Exit;
 use self::failure::Failure;
 use self::output::Output;
 
-/// Parses the process's arguments, runs the command, and returns the exit code.
-pub fn main() -> Exit {
+/// Parses the process's arguments, runs the command, and returns the exit code. A daemon calls
+/// `release_memory` periodically, which should make the allocator return its unused pages.
+pub fn main(release_memory: fn()) -> Exit {
     let cli = match help::command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => {
@@ -97,8 +99,8 @@ pub fn main() -> Exit {
         }
     };
     let done = match cli.command {
-        Command::Serve(args) => serve::main(&args),
-        Command::Keeper(args) => keeper::main(&args),
+        Command::Serve(args) => serve::main(&args, release_memory),
+        Command::Keeper(args) => keeper::main(&args, release_memory),
         Command::Db(args) => db::main(&args),
         Command::Snapshot(args) => snapshot::main(&args),
         Command::Completions(args) => documents::completions(&args),

@@ -15,6 +15,7 @@ use vip::guard::GuardProgram;
 use super::applied::Recorder;
 use super::args::ServeArgs;
 use super::failure::Failure;
+use super::memory;
 use super::output;
 use super::service_manager::ServiceManager;
 use super::signals::{Hangup, Signals};
@@ -33,27 +34,21 @@ const LEFTOVERS_WITHIN: Duration = Duration::from_millis(100);
 /// Reads the configuration. Blocking.
 type Load = Arc<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
 
-pub(super) fn main(args: &ServeArgs) -> Result<Exit, Failure> {
-    // Install the handlers first: until then, SIGTERM terminates the process without a message.
-    let signals = Signals::listen().map_err(|error| died(error.into()))?;
-    let hangup = Hangup::listen().map_err(|error| died(error.into()))?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+fn build_runtime() -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .event_interval(EVENT_INTERVAL)
         .thread_name("taskd")
         .enable_all()
         .build()
-        .map_err(|error| died(error.into()))?;
-    let done = configured(args, &runtime, (signals, hangup));
-    runtime.shutdown_timeout(LEFTOVERS_WITHIN);
-    done
 }
 
 fn died(error: anyhow::Error) -> Failure {
     Failure::new(Exit::Died, format!("cannot start the node: {error:#}"))
 }
 
-fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -> Result<Exit, Failure> {
+pub(super) fn main(args: &ServeArgs, release_memory: fn()) -> Result<Exit, Failure> {
+    let hangup = Hangup::listen().map_err(|error| died(error.into()))?;
     let flags = Flags {
         node_id: args.node_id.clone(),
         listen: args.listen.clone(),
@@ -90,9 +85,14 @@ fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -
     let failpoints = Failpoints::from_env().map_err(|error| unusable(error.to_string()))?;
     let welcome = Welcome::of(&config, args.config.as_deref());
     let settings = if welcome.is_some() { Welcome::log() } else { config.log.clone() };
+    // Until here, there is nothing to clean up, and SIGTERM terminates the process even if a read blocks.
+    let signals = Signals::listen().map_err(|error| died(error.into()))?;
+    let runtime = build_runtime().map_err(|error| died(error.into()))?;
     let log = telemetry::install(&settings).map_err(unusable)?;
-    let done = runtime.block_on(run(config, failpoints, signals, load, &recorder, &log, welcome));
+    let node = run(config, failpoints, (signals, hangup), load, &recorder, &log, welcome);
+    let done = runtime.block_on(memory::releasing(release_memory, node));
     log.flush();
+    runtime.shutdown_timeout(LEFTOVERS_WITHIN);
     done
 }
 

@@ -37,6 +37,7 @@ mod isolation;
 mod jobs;
 mod library;
 mod maintenance;
+mod memory;
 mod metrics;
 mod moved_disk;
 mod node_faults;

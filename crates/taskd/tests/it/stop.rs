@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::node::TASKD;
+use crate::support::node::{TASKD, taskd};
 use crate::support::{Cluster, Node, NodeConfig, SOON, free_addresses, processes_with};
 use harness::{Daemon, until};
 use nix::fcntl::OFlag;
@@ -101,6 +101,20 @@ async fn while_the_signal_handlers_are_installed() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn while_the_startup_waits_for_the_configuration_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("taskd.toml");
+    nix::unistd::mkfifo(&file, Mode::S_IRWXU).unwrap();
+    let mut daemon = Daemon::new("the node", dir.path().join("log"));
+    daemon.start(taskd(&["serve", "--config"]).arg(&file)).unwrap();
+    let open = async || nix::fcntl::open(&file, OFlag::O_WRONLY | OFlag::O_NONBLOCK, Mode::empty()).ok();
+    let _writer = until("the node reads its configuration", SOON, open).await;
+    daemon.signal(Signal::SIGTERM).unwrap();
+    let status = until("the node exits", SOON, async || daemon.ended().unwrap()).await;
+    assert_eq!(status.signal(), Some(15), "{}", daemon.last_words());
 }
 
 #[tokio::test]
