@@ -18,6 +18,7 @@ from unittest.mock import Mock
 
 import pytest
 from harness.cluster import Cluster, Node, short_fence, single_node
+from harness.journal import read_journal
 from harness.processes import DEADLINE_S, Process, free_port, poll, run
 from harness.proxy import Proxy
 from harness.sdks import CLIENTS
@@ -80,12 +81,7 @@ class Site:
             shop.app.conf.broker_transport_options = previous
 
     def events(self, prefix: str = "") -> list[str]:
-        path = self.directory / "events"
-        return (
-            [line for line in path.read_text().splitlines() if line.startswith(prefix)]
-            if path.exists()
-            else []
-        )
+        return [line for line in read_journal(self.directory / "events") if line.startswith(prefix)]
 
     def wait_for(self, prefix: str, count: int = 1) -> list[str]:
         poll(f"the event {prefix!r}", lambda: len(self.events(prefix)) >= count)

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
+from harness.journal import read_growing
 from harness.marks import read_marks
 from harness.processes import poll
 from harness.proxy import Proxy
@@ -156,5 +157,5 @@ def test_replays_have_the_same_time_and_repeat_no_log_line(site: Site) -> None:
     begun, ended = site.client.result(id)
     assert read_marks(site.project.directory)[tag][0].seen == begun <= ended - 100
     (log,) = site.project.directory.glob(f"{site.client.app}-*.log")
-    poll("the last line", lambda: f"{tag} has slept" in log.read_text())
-    assert [log.read_text().count(f"{tag} has {event}") for event in ("begun", "slept")] == [1, 1]
+    poll("the last line", lambda: f"{tag} has slept" in read_growing(log))
+    assert [read_growing(log).count(f"{tag} has {event}") for event in ("begun", "slept")] == [1, 1]

@@ -46,7 +46,7 @@ class Worker:
             self.process = subprocess.Popen(command, cwd=directory, env=env, stdout=log, stderr=log)
 
     def log(self) -> str:
-        return self._log.read_text()
+        return self._log.read_text(errors="replace")
 
     def __enter__(self) -> Any:
         try:

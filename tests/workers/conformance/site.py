@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from harness.cluster import Node
+from harness.journal import read_journal
 from harness.processes import is_running, poll
 from harness.proxy import Proxy, RpcProxy
 from harness.records import Execution, overlaps
@@ -125,8 +126,7 @@ class Site:
 
     def reported_failures(self, task: str) -> list[Any]:
         """Returns the argument of each call of a `doomed` task's failure callback."""
-        path = self.project.directory / f"failure-{task}"
-        return [json.loads(line) for line in path.read_text().split("\n")[:-1]] if path.exists() else []
+        return [json.loads(line) for line in read_journal(self.project.directory / f"failure-{task}")]
 
     def reported_failure(self, task: str) -> Any:
         (reported,) = poll(f"the failure callback of {task}", lambda: self.reported_failures(task))

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from .journal import read_journal
+
 _ID = re.compile(r"\b(?:[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{32}|[0-9a-f]{16})\b")
 # Only the presence of these fields is compared, because they contain times or random numbers.
 _VOLATILE = re.compile(r"(\beta|expires|baggage|latency|enqueued-time|timestamp-s)$")
@@ -32,8 +34,7 @@ class Journal:
     """The events of one run. A task is named by its label, with `#2` for the second ID that has the label."""
 
     def __init__(self, path: Path) -> None:
-        lines = path.read_text().split("\n")[:-1] if path.exists() else []
-        self._events = [json.loads(line) for line in lines]
+        self._events = [json.loads(line) for line in read_journal(path)]
         self._names: dict[str, str] = {}
         uses: Counter[str] = Counter()
         for event in self._of("before_task_publish") + self._of("errback") + self._of("task_prerun"):

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from .cluster import Cluster
-from .journal import complete_records
+from .journal import complete_records, read_growing
 from .processes import DEADLINE_S, poll
 from .sdks import Client, ClientError, ClientProcess, Project, Worker
 
@@ -72,9 +72,8 @@ def question(number: int, size: int = 20) -> str:
 
 def read_calls(directory: Path, service: str, subject: str) -> dict[tuple[Any, ...], Any]:
     """Returns a subject's requests by the rest of their keys. A repetition must be identical."""
-    path = directory / "calls.jsonl"
     found: dict[tuple[Any, ...], Any] = {}
-    text = path.read_text() if path.exists() else ""
+    text = read_growing(directory / "calls.jsonl")
     # The examples write no tab, but each of their records starts with the same key.
     for line in complete_records(text.replace('{"service"', '\t{"service"')):
         if f'"{service}"' in line and (call := json.loads(line))["key"][0] == subject:

@@ -13,6 +13,11 @@ def complete_records(text: str) -> list[str]:
     return [line.rpartition("\t")[2] for line in text.split("\n")[:-1]]
 
 
+def read_growing(path: Path) -> str:
+    """Returns the text of a file that need not exist yet. A partial write can end within a character."""
+    return path.read_text(errors="replace") if path.exists() else ""
+
+
 def read_journal(path: Path) -> list[str]:
     """Returns the complete records of a file, which need not exist yet."""
-    return complete_records(path.read_text()) if path.exists() else []
+    return complete_records(read_growing(path))

@@ -52,7 +52,7 @@ class Records:
             file.seek(self._offset)
             data = file.read()
             self._offset += data.rfind(b"\n") + 1
-            for record in complete_records(data.decode()):
+            for record in complete_records(data.decode(errors="replace")):
                 self._add(*record.split())
             return [execution for execution in self._executions if task in (None, execution.task)]
 

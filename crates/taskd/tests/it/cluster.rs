@@ -262,6 +262,7 @@ async fn a_stopped_leader_passes_its_tasks_on(cluster: &mut Cluster) {
     assert!(status.success() && took < Duration::from_secs(5), "{status} after {took:?}");
     // The successor had read the log while the old leader was still dispatching.
     let next = cluster.leader(cluster.nodes.iter().find(|node| node.runs()).unwrap()).await.0;
+    cluster.node(&next).logged("task log replayed", 1, SOON).await;
     let log = cluster.node(&next).log();
     let replayed = log.lines().rfind(|line| line.contains("task log replayed"));
     assert!(replayed.is_some_and(|line| line.contains("warm=true")), "{next}: {replayed:?}");

@@ -150,10 +150,11 @@ impl Node {
         std::fs::read_to_string(self.process.log()).unwrap_or_default()
     }
 
-    /// Waits until the node's log contains `text` at least `times` times.
+    /// Waits until the complete lines of the node's log contain `text` at least `times` times.
     pub(crate) async fn logged(&self, text: &str, times: usize, within: Duration) {
         let what = format!("{} logs {text:?}", self.id);
-        until(&what, within, async || (self.log().matches(text).count() >= times).then_some(())).await;
+        let count = || self.log().rsplit_once('\n').map_or(0, |(lines, _)| lines.matches(text).count());
+        until(&what, within, async || (count() >= times).then_some(())).await;
     }
 
     pub(crate) fn show_log(&self) {
