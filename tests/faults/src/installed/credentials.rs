@@ -84,7 +84,16 @@ impl Credentials {
     /// Issues or renews a node's certificate, and installs it.
     pub(crate) fn issue(&self, node: &str) -> Result<()> {
         let renew = if self.bundle(node).exists() { " --new" } else { "" };
-        self.run(&self.taskd, &format!("cert node --dir ca {node}{renew}"))?;
+        self.install(node, renew)
+    }
+
+    /// Replaces a node's certificate with one of a different lifetime. By default, each expires with the CA.
+    pub(crate) fn renew_for(&self, node: &str, days: u32) -> Result<()> {
+        self.install(node, &format!(" --new --days {days}"))
+    }
+
+    fn install(&self, node: &str, options: &str) -> Result<()> {
+        self.run(&self.taskd, &format!("cert node --dir ca {node}{options}"))?;
         Ok(fs::rename(self.dir.join(format!("tls/{node}.pem")), self.bundle(node))?)
     }
 

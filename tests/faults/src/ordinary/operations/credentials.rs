@@ -67,10 +67,11 @@ pub(super) fn renew_certificates(day: &mut Day<'_>) -> Result<()> {
         ensure!(old.len() == day.site.lab.nodes.len(), "some nodes report no certificate: {old:?}");
         Ok(old)
     })?;
-    day.site.lab.nodes.iter().try_for_each(|node| day.site.credentials.issue(&node.name))?;
+    day.site.lab.nodes.iter().try_for_each(|node| day.site.credentials.renew_for(&node.name, 365))?;
     day.wait_within(LOADED_WITHIN, |day| {
         let new = day.prometheus.query(EXPIRY, "instance")?;
-        let stale: Vec<_> = old.iter().filter(|(node, expiry)| new.get(*node) <= Some(expiry)).collect();
+        let stale: Vec<_> =
+            old.iter().filter(|(node, old)| new.get(*node).is_none_or(|new| new == *old)).collect();
         ensure!(stale.is_empty(), "these nodes still have their old certificates: {stale:?}");
         Ok(())
     })?;
