@@ -38,6 +38,7 @@ mod phase;
 mod polls;
 mod remote;
 mod session;
+mod signals;
 mod stream;
 #[cfg(test)]
 mod tests;

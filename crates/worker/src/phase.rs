@@ -6,7 +6,6 @@ use std::{fmt, io};
 
 use executor::{Executor, OnOverrun};
 use proto::Incarnation;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 pub use self::machine::{Booting, Draining, Running, Stopped, Worker};
 use crate::client::Client;
@@ -43,23 +42,6 @@ fn system_error(error: io::Error) -> Error {
     Error::new(ErrorKind::Unavailable, format!("cannot start the worker: {error}"))
 }
 
-/// SIGTERM and SIGINT.
-struct Signals([Signal; 2]);
-
-impl Signals {
-    fn install() -> io::Result<Self> {
-        Ok(Self([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]))
-    }
-
-    async fn next(&mut self) {
-        let [terminate, interrupt] = &mut self.0;
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    }
-}
-
 #[typestate_derive::typestate]
 mod machine {
     use std::collections::BTreeMap;
@@ -67,7 +49,7 @@ mod machine {
 
     use clock::BootClock;
 
-    use super::{OnHang, Signals, connect, system_error};
+    use super::{OnHang, connect, system_error};
     use crate::client::Client;
     use crate::context::Context;
     use crate::driver::{Options, Report};
@@ -76,6 +58,7 @@ mod machine {
     use crate::kind::Kind;
     use crate::monitor::Monitor;
     use crate::session::{Session, Shutdown};
+    use crate::signals::Signals;
 
     /// Runs handlers for the tasks of a cluster.
     ///
@@ -252,7 +235,7 @@ mod machine {
         /// # Errors
         /// The worker cannot start, or it has [abandoned](ErrorKind::Abandoned) attempts.
         pub async fn run(self) -> Result<(), Error> {
-            let mut signals = Signals::install().map_err(system_error)?;
+            let Some(mut signals) = Signals::install().map_err(system_error)? else { return Ok(()) };
             let Worker { shutdown, phase: Running { mut session } } = tokio::select! {
                 started = self.start() => started?,
                 () = signals.next() => return Ok(()),
