@@ -49,6 +49,8 @@ fn died(error: anyhow::Error) -> Failure {
 
 pub(super) fn main(args: &ServeArgs, release_memory: fn()) -> Result<Exit, Failure> {
     let hangup = Hangup::listen().map_err(|error| died(error.into()))?;
+    // The kernel discards the signals for which PID 1 has no handler.
+    let early = (std::process::id() == 1).then(Signals::listen);
     let flags = Flags {
         node_id: args.node_id.clone(),
         listen: args.listen.clone(),
@@ -85,8 +87,8 @@ pub(super) fn main(args: &ServeArgs, release_memory: fn()) -> Result<Exit, Failu
     let failpoints = Failpoints::from_env().map_err(|error| unusable(error.to_string()))?;
     let welcome = Welcome::of(&config, args.config.as_deref());
     let settings = if welcome.is_some() { Welcome::log() } else { config.log.clone() };
-    // Until here, there is nothing to clean up, and SIGTERM terminates the process even if a read blocks.
-    let signals = Signals::listen().map_err(|error| died(error.into()))?;
+    // Until here, there is nothing to clean up. Without a handler, SIGTERM also ends a blocked read.
+    let signals = early.unwrap_or_else(Signals::listen).map_err(|error| died(error.into()))?;
     let runtime = build_runtime().map_err(|error| died(error.into()))?;
     let log = telemetry::install(&settings).map_err(unusable)?;
     let node = run(config, failpoints, (signals, hangup), load, &recorder, &log, welcome);

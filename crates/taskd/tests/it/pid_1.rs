@@ -1,11 +1,15 @@
 //! `taskd serve` as PID 1 of a container.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
 use std::process::Command;
 
 use harness::{Daemon, until};
+use nix::fcntl::{OFlag, open};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, geteuid};
+use nix::sys::stat::Mode;
+use nix::unistd::{Pid, geteuid, mkfifo};
 
 use crate::support::{SOON, run};
 
@@ -14,12 +18,19 @@ struct Container {
     /// `unshare`, which exits with the status of PID 1.
     runtime: Daemon,
     address: String,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Container {
     /// Starts a node with additional `flags`. `None` without root.
     fn start(flags: &[&str]) -> Option<Self> {
+        Self::start_with(|command, _| {
+            command.args(flags);
+        })
+    }
+
+    /// Like `start`. `prepare` receives the command and the configuration file.
+    fn start_with(prepare: impl FnOnce(&mut Command, &Path)) -> Option<Self> {
         if !geteuid().is_root() {
             harness::skip("a PID namespace requires root");
             return None;
@@ -43,8 +54,9 @@ impl Container {
             "--config",
         ]);
         let mut runtime = Daemon::new("the container", dir.path().join("log"));
-        runtime.start(harness::process::without_settings(command.arg(config).args(flags))).unwrap();
-        Some(Self { runtime, address: format!("unix:{}", socket.display()), _dir: dir })
+        prepare(harness::process::without_settings(command.arg(&config)), &config);
+        runtime.start(&mut command).unwrap();
+        Some(Self { runtime, address: format!("unix:{}", socket.display()), dir })
     }
 
     /// Waits until the node responds, and returns PID 1.
@@ -103,4 +115,23 @@ async fn the_container_exits_with_the_status_of_the_daemon() {
     let mut container = Container::start(&[]).unwrap();
     kill(container.init().await, Signal::SIGUSR1).unwrap();
     assert_eq!(container.exit_code(), Some(128 + Signal::SIGUSR1 as i32));
+}
+
+/// With `PrivatePIDs=`, the node itself remains PID 1.
+#[tokio::test]
+async fn a_stop_during_the_start_is_not_lost_under_systemd() {
+    let started = Container::start_with(|command, config| {
+        command.env("SYSTEMD_EXEC_PID", "1").env("NOTIFY_SOCKET", config.with_file_name("notify"));
+        fs::rename(config, config.with_extension("saved")).unwrap();
+        mkfifo(config, Mode::S_IRWXU).unwrap();
+    });
+    let Some(mut container) = started else { return };
+    let config = container.dir.path().join("taskd.toml");
+    let connect = async || open(&config, OFlag::O_WRONLY | OFlag::O_NONBLOCK, Mode::empty()).ok();
+    let mut pipe = File::from(until("the node reads its configuration", SOON, connect).await);
+    kill(children(Pid::from_raw(container.runtime.pid().unwrap()))[0], Signal::SIGTERM).unwrap();
+    fs::rename(config.with_extension("saved"), &config).unwrap();
+    pipe.write_all(&fs::read(&config).unwrap()).unwrap();
+    drop(pipe);
+    assert_eq!(container.exit_code(), Some(0));
 }
