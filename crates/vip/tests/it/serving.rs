@@ -309,6 +309,16 @@ impl Cluster {
         store.apply(text, None, name, 1).await.expect("it can be applied");
     }
 
+    /// Asks the leader to move the service. It rejects the request until the target has evaluated the service.
+    async fn request_move(&self, index: usize) {
+        let order = VipOrder::Move { service: iscsi(), to: Some(self.nodes[index].name.clone()) };
+        let attempt = async || match self.nodes[2].handle.order(order.clone()).await {
+            Err(vip::OrderError::Refused(why)) if why.ends_with("try again") => None,
+            response => Some(response),
+        };
+        harness::until("the node has evaluated the service", SOON, attempt).await.expect("it can be moved");
+    }
+
     async fn until(&mut self, what: &str, reached: impl Fn(&[Node]) -> bool) {
         let deadline = Instant::now() + SOON;
         while !reached(&self.nodes) {
@@ -352,10 +362,9 @@ async fn taken_moved_released_and_configured_no_more() {
 
     let to = Some("n2".parse().expect("a name"));
     let order = VipOrder::Move { service: iscsi(), to };
-    let refused = cluster.nodes[0].handle.order(order.clone()).await;
+    let refused = cluster.nodes[0].handle.order(order).await;
     assert_eq!(refused, Err(vip::OrderError::NotLeader));
-    let leader = cluster.nodes[2].handle.clone();
-    leader.order(order).await.expect("it can be moved");
+    cluster.request_move(1).await;
     cluster.until("n2 holds it", |nodes| nodes[1].is(LocalPhase::Held) && nodes[1].has_it()).await;
 
     // After a graceful release, the next holder need not wait for the grace.

@@ -110,8 +110,7 @@ async fn failed_and_running_hooks_are_reported() {
 
     std::fs::write(&hook, "#!/bin/sh\n").unwrap();
     for to in [1, 0] {
-        let order = VipOrder::Move { service: iscsi(), to: Some(cluster.nodes[to].name.clone()) };
-        cluster.nodes[2].handle.order(order).await.unwrap();
+        cluster.request_move(to).await;
         cluster.until("it has moved", |nodes| nodes[to].is(LocalPhase::Held)).await;
     }
     assert_eq!(failure(&cluster.nodes), None);

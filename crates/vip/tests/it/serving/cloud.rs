@@ -65,10 +65,8 @@ impl Cloud {
     }
 
     async fn move_to(&mut self, index: usize) {
-        let nodes = &self.cluster.nodes;
-        if !nodes[index].is(LocalPhase::Held) {
-            let order = VipOrder::Move { service: iscsi(), to: Some(nodes[index].name.clone()) };
-            nodes[2].handle.order(order).await.unwrap();
+        if !self.cluster.nodes[index].is(LocalPhase::Held) {
+            self.cluster.request_move(index).await;
         }
         self.cluster.until("the service has moved", |nodes| nodes[index].is(LocalPhase::Held)).await;
     }
