@@ -7,7 +7,9 @@
 //! in the change that records its success, so notices, metrics, retention and the archive need no rule for it.
 //!
 //! The result is the run that finished last, except that a retry displaces neither a run with a later tick nor,
-//! if it fails, a repetition.
+//! if it fails, a repetition. It depends only on two [`Candidates`], and a purge retains the summaries of both.
+//! If a leader fails before it has written the end of a candidate, its successor can show an older run until
+//! that end is reported again.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -17,6 +19,7 @@ use proto::TaskId;
 use proto::job::{JobName, RunSummary};
 use proto::schedule::{RecentRun, Run, ScheduleName, TickEnd};
 use proto::task::TaskState;
+use serde::{Deserialize, Serialize};
 
 use super::Database;
 use super::finished::End;
@@ -39,6 +42,34 @@ type JobRun = (u64, RunSummary);
 
 /// A finished run of a schedule, in both of the forms that clients receive.
 type ScheduleRun = (Run, RecentRun);
+
+/// A purged run of a schedule, as it is stored. Earlier releases read it as a [`ScheduleRun`], so it is a tuple.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Summary(Run, Outcome);
+
+/// The fields of [`RecentRun`], and `retried`, which earlier releases ignore.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Outcome {
+    state: TaskState,
+    at_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    took_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    retried: bool,
+}
+
+impl Summary {
+    fn of(task: &Task) -> Option<Self> {
+        let (run, RecentRun { state, at_ms, took_ms }) = schedule_run(task)?;
+        let detail = run.detail.as_deref().map(|detail| text::excerpt(detail, DETAIL_BYTES_MAX));
+        Some(Self(Run { detail, ..run }, Outcome { state, at_ms, took_ms, retried: task.was_retried() }))
+    }
+
+    fn into_run(self) -> ScheduleRun {
+        let Self(run, Outcome { state, at_ms, took_ms, .. }) = self;
+        (run, RecentRun { state, at_ms, took_ms })
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct LastResults {
@@ -68,6 +99,25 @@ impl Retried {
     }
 }
 
+/// The runs of a schedule of which one is its result.
+struct Candidates {
+    /// The run that finished last without a retry, and its tick.
+    plain: Option<(End, u64)>,
+    /// The retried run that takes precedence, if it can displace the other one.
+    retried: Option<Retried>,
+}
+
+impl Candidates {
+    fn ids(&self) -> [Option<TaskId>; 2] {
+        [self.plain.map(|((_, id), _)| id), self.retried.map(|run| run.end.1)]
+    }
+
+    fn result(&self) -> Option<TaskId> {
+        let (_, id) = self.plain.map(|(end, _)| end).max(self.retried.map(|run| run.end))?;
+        Some(id)
+    }
+}
+
 impl LastResults {
     /// Updates the index after a task's finish time has changed. `None` is an unfinished or absent task.
     pub(super) fn moved(&mut self, task: &Task, from_ms: Option<u64>, to_ms: Option<u64>) {
@@ -89,37 +139,27 @@ impl LastResults {
         }
     }
 
-    /// Returns the run that is a schedule's result, among the retained ones, the `summaries` of purged ones,
-    /// and a task that is being purged.
-    fn result(
-        &self,
-        name: &ScheduleName,
-        summaries: &[ScheduleRun],
-        purged: Option<&Task>,
-    ) -> Option<TaskId> {
+    /// Returns a schedule's candidates among its retained runs and the `summaries` of purged ones.
+    fn candidates(&self, name: &ScheduleName, summaries: &[Summary]) -> Candidates {
         let last = (u64::MAX, TaskId::from_u128(u128::MAX));
-        let finished = self.finished.range(..=(name.clone(), last, u64::MAX)).next_back();
-        let finished = finished.filter(|(it, ..)| it == name).map(|(_, end, tick_ms)| (*end, *tick_ms));
-        let summaries = summaries.iter().map(|(run, _)| ((run.ended_ms, run.task), run.tick_ms));
-        let mut plain = summaries.chain(finished).max();
+        let plain = self.finished.range(..=(name.clone(), last, u64::MAX)).next_back();
+        let mut plain = plain.filter(|(it, ..)| it == name).map(|(_, end, tick_ms)| (*end, *tick_ms));
 
         let greatest = Retried { tick_ms: u64::MAX, has_succeeded: true, end: last };
         let retried = self.retried.range(..=(name.clone(), greatest)).next_back();
         let mut retried = retried.filter(|(it, ..)| it == name).map(|(_, run)| *run);
 
-        if let Some(task) = purged
-            && let Some((ended_ms, origin)) = task.finished_ms.zip(task.regular_origin())
-        {
-            let end = (ended_ms, task.id);
-            if task.was_retried() {
-                retried = retried.max(Some(Retried::of(task, origin.tick_ms, end)));
+        for Summary(run, outcome) in summaries {
+            let (tick_ms, end) = (run.tick_ms, (run.ended_ms, run.task));
+            if outcome.retried {
+                let has_succeeded = run.state == TaskState::Succeeded;
+                retried = retried.max(Some(Retried { tick_ms, has_succeeded, end }));
             } else {
-                plain = plain.max(Some((end, origin.tick_ms)));
+                plain = plain.max(Some((end, tick_ms)));
             }
         }
         let retried = retried.filter(|run| plain.is_none_or(|(_, tick_ms)| run.can_displace(tick_ms)));
-        let (_, id) = plain.map(|(end, _)| end).max(retried.map(|run| run.end))?;
-        Some(id)
+        Candidates { plain, retried }
     }
 }
 
@@ -138,9 +178,10 @@ impl Database {
     /// [`last_runs`](Self::last_runs).
     pub fn schedule_results(&self, name: &ScheduleName) -> impl Iterator<Item = (Run, RecentRun)> {
         let summaries = self.purged_schedule_runs(name);
-        let id = self.last_results.result(name, &summaries, None);
+        let id = self.last_results.candidates(name, &summaries).result();
         let retained = id.and_then(|id| schedule_run(self.get(id)?));
-        let latest = retained.or_else(|| summaries.into_iter().find(|(run, _)| Some(run.task) == id));
+        let mut purged = summaries.into_iter().map(Summary::into_run);
+        let latest = retained.or_else(|| purged.find(|(run, _)| Some(run.task) == id));
         latest
             .into_iter()
             .chain(self.last_runs(name).filter(move |it| Some(it.id) != id).filter_map(schedule_run))
@@ -193,7 +234,8 @@ impl Database {
         let run = self.get(id).filter(|run| self.has_schedule_params(run));
         let Some(origin) = run.and_then(|run| run.spec.origin.as_deref()) else { return };
         let results = self.schedule_results(&origin.schedule).take(RESULTS_SEARCHED_MAX);
-        let results = results.chain(self.purged_schedule_runs(&origin.schedule));
+        let results =
+            results.chain(self.purged_schedule_runs(&origin.schedule).into_iter().map(Summary::into_run));
         if results.map(|(run, _)| run.tick_ms).max() != Some(origin.tick_ms) {
             return;
         }
@@ -238,15 +280,14 @@ impl Database {
         }
         if let Some(name) = task.regular_origin().map(|origin| &origin.schedule)
             && self.schedule(name).is_some()
-            && let Some((run, recent)) = schedule_run(task)
+            && let Some(summary) = Summary::of(task)
         {
-            let detail = run.detail.as_deref().map(|detail| text::excerpt(detail, DETAIL_BYTES_MAX));
             let before = self.purged_schedule_runs(name);
-            let others = before.iter().filter(|(run, _)| run.task != task.id).cloned();
-            let mut runs: Vec<_> = others.collect();
-            let kept = [self.last_results.result(name, &runs, Some(task)), self.last_tick_task(name)];
-            runs.push((Run { detail, ..run }, recent));
-            runs.retain(|(run, _)| kept.contains(&Some(run.task)));
+            let others = before.iter().filter(|it| it.0.task != task.id).cloned();
+            let mut runs: Vec<_> = others.chain([summary]).collect();
+            let [plain, retried] = self.last_results.candidates(name, &runs).ids();
+            let kept = [plain, retried, self.last_tick_task(name)];
+            runs.retain(|it| kept.contains(&Some(it.0.task)));
             if runs != before {
                 self.put_entry(Owner::ScheduleResults, name.as_str(), &runs);
             }
@@ -267,11 +308,10 @@ impl Database {
         runs
     }
 
-    fn purged_schedule_runs(&self, name: &ScheduleName) -> Vec<ScheduleRun> {
-        let mut runs: Vec<ScheduleRun> =
-            self.entry(Owner::ScheduleResults, name.as_str()).unwrap_or_default();
+    fn purged_schedule_runs(&self, name: &ScheduleName) -> Vec<Summary> {
+        let mut runs: Vec<Summary> = self.entry(Owner::ScheduleResults, name.as_str()).unwrap_or_default();
         // The task may also have been restored from the archive.
-        runs.retain(|(run, _)| self.get(run.task).is_none());
+        runs.retain(|it| self.get(it.0.task).is_none());
         runs
     }
 
@@ -289,4 +329,30 @@ fn job_run(run: &Task) -> JobRun {
 
 fn schedule_run(task: &Task) -> Option<ScheduleRun> {
     task.as_run().zip(task.as_recent_run())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::encode_value;
+
+    #[test]
+    fn summaries_are_readable_across_releases() {
+        let state = TaskState::Failed;
+        let run = Run {
+            task: TaskId::from_u128(1),
+            tick_ms: 2,
+            triggered: false,
+            nominal: None,
+            state,
+            ended_ms: 7,
+            took_ms: Some(4),
+            node: None,
+            detail: None,
+        };
+        let released: ScheduleRun = (run.clone(), RecentRun { state, at_ms: 3, took_ms: Some(4) });
+        let summary = |retried| Summary(run.clone(), Outcome { state, at_ms: 3, took_ms: Some(4), retried });
+        assert_eq!(msgpack::from_slice(&encode_value(&released)).ok(), Some(summary(false)));
+        assert_eq!(msgpack::from_slice(&encode_value(&summary(true))).ok(), Some(released));
+    }
 }

@@ -123,6 +123,25 @@ fn purge(leader: &mut Leader, retention: &Retention) {
     leader.core().engine.internals().db.expire(retention, now.wall_ms + 60_000, 1_000);
 }
 
+/// Acts and purges in each round, and checks that the results remain. If a round has a number, the leader
+/// fails after writing that many records.
+fn purge_in_rounds(rounds: Vec<(Vec<u8>, Option<usize>)>, retention: &Retention) -> Leader {
+    let mut leader = start();
+    for (choices, written) in rounds {
+        choices.into_iter().for_each(|choice| act(&mut leader, choice));
+        let before = last_results(&leader);
+        purge(&mut leader, retention);
+        assert_eq!(last_results(&leader), before);
+        let changes = leader.core().take_changes();
+        leader.write(changes.into_iter().take(written.unwrap_or(usize::MAX)));
+        if written.is_some() {
+            leader.fail_over();
+            assert_eq!(last_results(&leader), before);
+        }
+    }
+    leader
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
@@ -156,21 +175,23 @@ proptest! {
         (count, failed_count, schedule_count) in (0..2_usize, 0..4_usize, 0..3_usize),
         bytes in prop::sample::select(vec![0_u64, 4_000, 1 << 20]),
     ) {
-        let mut leader = start();
         let retention = Retention { count, failed_count, schedule_count, bytes, ..Retention::default() };
-        for (choices, written) in rounds {
-            choices.into_iter().for_each(|choice| act(&mut leader, choice));
-            let before = last_results(&leader);
-            purge(&mut leader, &retention);
-            prop_assert_eq!(&last_results(&leader), &before);
-            let changes = leader.core().take_changes();
-            leader.write(changes.into_iter().take(written.unwrap_or(usize::MAX)));
-            if written.is_some() {
-                leader.fail_over();
-                prop_assert_eq!(&last_results(&leader), &before);
-            }
-        }
+        purge_in_rounds(rounds, &retention);
     }
+}
+
+/// A tick and a trigger have the same time. The trigger succeeds, and the retry of the tick then fails.
+#[test]
+fn a_purged_retry_does_not_become_the_result() {
+    let rounds = vec![
+        (vec![4, 0, 6, 124, 74], None),
+        (vec![0, 108], Some(0)),
+        (vec![183, 236, 15, 5, 4, 9, 0, 95], None),
+    ];
+    let retention =
+        Retention { count: 0, failed_count: 0, schedule_count: 0, bytes: 0, ..Retention::default() };
+    let (_, tick, result) = last_results(&purge_in_rounds(rounds, &retention));
+    assert_eq!((tick, result.map(|run| run.state)), (Some(TaskState::Failed), Some(TaskState::Succeeded)));
 }
 
 #[test]
