@@ -13,6 +13,7 @@ use crate::support::SOON;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const RULES: &str = "etc/prometheus/taskd.rules.yml";
 const TESTS: &str = "etc/prometheus/taskd.rules.test.yml";
+const DAYS_TESTS: &str = "etc/prometheus/taskd.rules.days.test.yml";
 const DASHBOARD: &str = "etc/grafana/taskd.json";
 const DOCS: &str = "docs/reference/metrics.md";
 const LIMITS: &str = "docs/reference/limits.md";
@@ -32,6 +33,7 @@ async fn rules_dashboard_and_docs_match_the_exported_metrics() {
     let files = [
         (RULES, &*rules),
         (TESTS, &read(TESTS)),
+        (DAYS_TESTS, &read(DAYS_TESTS)),
         (DASHBOARD, &dashboard),
         (DOCS, &docs),
         (RUNBOOKS, &runbooks),
@@ -60,7 +62,7 @@ async fn rules_dashboard_and_docs_match_the_exported_metrics() {
 #[test]
 #[ignore = "long: CPU-intensive"]
 fn the_alert_rules_pass_their_tests() {
-    promtool(&["test", "rules", TESTS], "");
+    promtool(&["test", "rules", TESTS, DAYS_TESTS], "");
 }
 
 fn promtool(args: &[&str], input: &str) {
