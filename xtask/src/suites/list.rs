@@ -67,7 +67,7 @@ pub(super) const fn suite(
 /// Suites that use the default ports of a local cluster and can overlap each have their own `--base-port`.
 #[rustfmt::skip]
 pub(super) const SUITES: &[Suite] = &[
-    suite("long", 20, ALONE, Own, "test --long",
+    suite("long", 45, ALONE, Own, "test --long",
         "Tests that need a JVM or the whole machine, and full-size simulations"),
     suite("zookeeper", 22, 170, Own, "test --zookeeper",
         "Integration tests on Debian's ZooKeeper"),
