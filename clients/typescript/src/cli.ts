@@ -63,7 +63,8 @@ async function run(invocation: Invocation): Promise<void> {
   const work = (devUrl?: string): Promise<void> =>
     supervise({ ...invocation.worker, devUrl }, { drain: drain.signal, hurry: hurry.signal, reloads });
   if (invocation.command === "run") return work();
-  return withDevNode(invocation.port, work, () => [drain, hurry].forEach((stage) => stage.abort()));
+  const abort = (): void => [drain, hurry].forEach((stage) => stage.abort());
+  return withDevNode(invocation.port, work, abort, drain.signal);
 }
 
 /** Waits for the write, which can be asynchronous. If the reader has closed the pipe, exits with the status of SIGPIPE. */

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { rmSync, writeFileSync } from "node:fs";
+import { existsSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo, Socket } from "node:net";
 import { join } from "node:path";
@@ -159,6 +159,18 @@ it("stops a standalone relay whose import never finishes", async (t) => {
   await until("the exit", () => relay.child.exitCode !== null);
   assert.equal(await relay.exitCode, 0);
   assert.equal(relay.output, "importing\n");
+});
+
+it("stops dev while its node is still starting", async (t) => {
+  const directory = temporaryDirectory();
+  t.after(() => rmSync(directory, { recursive: true }));
+  const binary = join(directory, "taskd");
+  writeFileSync(binary, "#!/bin/sh\ntouch ../started\nexec sleep 120\n", { mode: 0o755 });
+  const dev = taskdWorker(["dev", "shop.mjs"], directory, { TASKD_BIN: binary });
+  t.after(() => dev.child.kill("SIGKILL"));
+  await until("the node's process", () => existsSync(join(directory, "started")));
+  dev.child.kill("SIGTERM");
+  assert.equal(await dev.exitCode, 0);
 });
 
 it("reports a relay process that is slow to start, until it has started", async (t) => {

@@ -17,11 +17,15 @@ const START_POLL_MS = 25;
 /** The node's own limit for a shutdown is 5 s. */
 const STOP_MS_MAX = 10_000;
 
-/** Starts a node, points the environment at it, and runs `work`. Calls `abort` if the node exits first. */
+/**
+ * Starts a node, points the environment at it, and runs `work`. Calls `abort` if the node exits first.
+ * `signal` ends the wait for the node's start.
+ */
 export async function withDevNode(
   port: number,
   work: (url: string) => Promise<void>,
   abort: () => void,
+  signal: AbortSignal,
 ): Promise<void> {
   if (process.platform !== "linux")
     throw new Error("the node requires Linux: run it in a container, and use taskd-worker run");
@@ -62,6 +66,7 @@ export async function withDevNode(
   try {
     const deadline = performance.now() + START_MS_MAX;
     for (let error = await probe(); error; error = await probe()) {
+      if (signal.aborted) return;
       if (hasExited()) throw failure("the development node did not start");
       if (!isTransient(error) || performance.now() > deadline)
         throw failure(`the development node did not start: ${error.message}`);
