@@ -1,7 +1,8 @@
 //! Entries: named values of any size, each stored as a series of records.
 //!
 //! New parts are written before the tasks of the same turn, and replaced parts are deleted after them. Any surviving prefix thus
-//! has every entry that its tasks refer to. A new leader deletes incomplete entries, and those whose tasks do not exist.
+//! has every entry that its tasks refer to. [Summaries](super::last_results) refer to tasks instead, and so follow them.
+//! A new leader deletes incomplete entries, and those whose tasks do not exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
@@ -47,13 +48,21 @@ impl Entries {
         !self.unwritten.is_empty() || !self.deleted.is_empty()
     }
 
-    pub(super) fn take_new(&mut self) -> impl Iterator<Item = Change> {
-        std::mem::take(&mut self.unwritten).into_iter().filter_map(|number| {
-            let part = self.parts.get_mut(&number)?;
+    /// Appends the new parts to `changes`, except those of summaries, which it returns.
+    pub(super) fn take_new(&mut self, changes: &mut Vec<Change>) -> Vec<Change> {
+        let mut summaries = Vec::new();
+        for number in std::mem::take(&mut self.unwritten) {
+            let Some(part) = self.parts.get_mut(&number) else { continue };
             let body = record::encode_kind(record::ENTRY, part);
             part.share_data(&body);
-            Some(Change { key: part_key(number), revision: part.revision, body: Some(body), urgent: true })
-        })
+            let change =
+                Change { key: part_key(number), revision: part.revision, body: Some(body), urgent: true };
+            match part.owner {
+                Owner::JobResults | Owner::ScheduleResults => summaries.push(change),
+                _ => changes.push(change),
+            }
+        }
+        summaries
     }
 
     pub(super) fn take_deleted(&mut self) -> impl Iterator<Item = Change> {

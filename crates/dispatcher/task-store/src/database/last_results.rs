@@ -1,15 +1,14 @@
 //! The latest runs of jobs and schedules, whether they are retained or purged.
 //!
 //! Failures are retained longer than successes, so the retained runs alone would misrepresent a job. A purge therefore stores a summary
-//! of each run that is still among the latest. Entries precede tombstones in the log, so a new leader finds the run or its summary.
+//! of each run that is still among the latest. Summaries precede tombstones in the log, so a new leader finds the run or its summary.
+//! They follow the records of the runs that have displaced earlier summaries, so a run is purged only after it has been written.
 //!
 //! **Invariant:** only regular runs are results of a schedule. A repetition of its latest run becomes regular
 //! in the change that records its success, so notices, metrics, retention and the archive need no rule for it.
 //!
 //! The result is the run that finished last, except that a retry displaces neither a run with a later tick nor,
 //! if it fails, a repetition. It depends only on two [`Candidates`], and a purge retains the summaries of both.
-//! If a leader fails before it has written the end of a candidate, its successor can show an older run until
-//! that end is reported again.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -262,12 +261,18 @@ impl Database {
         self.order_next = runs.map(|(order, _)| order.saturating_add(1)).fold(self.order_next, u64::max);
     }
 
+    /// Returns true if a purge would summarize a task whose latest change has yet to be written.
+    pub(super) fn is_unwritten_result(&self, id: TaskId) -> bool {
+        let is_run = |task: &Task| task.regular_origin().is_some() || job_of(task).is_some();
+        self.last_results.is_stored && self.is_unwritten(id) && self.get(id).is_some_and(is_run)
+    }
+
     /// Stores the summary of a task that has just been purged, if its job or schedule still shows it.
     pub(super) fn summarize(&mut self, task: &Task) {
         if !self.last_results.is_stored {
             return;
         }
-        if let Some(job) = task.spec.rules().job.as_ref().filter(|_| task.step_of().is_none())
+        if let Some(job) = job_of(task)
             && self.has_entry(Owner::Jobs, job.as_str())
         {
             let before = self.purged_job_runs(job);
@@ -321,6 +326,11 @@ impl Database {
             TickEnd::Overlapped(_) | TickEnd::Missed => None,
         }
     }
+}
+
+/// Returns the job of which the task is a run.
+fn job_of(task: &Task) -> Option<&JobName> {
+    task.spec.rules().job.as_ref().filter(|_| task.step_of().is_none())
 }
 
 fn job_run(run: &Task) -> JobRun {

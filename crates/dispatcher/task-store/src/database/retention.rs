@@ -190,7 +190,7 @@ impl Database {
                     self.finished.hold(end, Hold::Leftover)
                 }
                 Step::Purge(end) if self.awaits_archive(end.1) => self.finished.hold(end, Hold::Archive),
-                Step::Purge(end) if self.has_archive_grace(end.1) => break,
+                Step::Purge(end) if self.has_archive_grace(end.1) || self.is_unwritten_result(end.1) => break,
                 Step::Purge(end) => purged.extend(self.purge(end, retention, now_ms)),
                 Step::Hold(end, hold) => self.finished.hold(end, hold),
             }

@@ -109,7 +109,7 @@ impl Database {
                     self.awaits_archive(id);
                     return Verdict::Delay;
                 }
-                None if is_fresh => return Verdict::Delay,
+                None if is_fresh || self.is_unwritten_result(id) => return Verdict::Delay,
                 None => return Verdict::Purge(end),
             }
         }

@@ -46,7 +46,7 @@ impl Database {
         }
         changes.extend(self.settings.take_changes());
         self.save_aliases();
-        changes.extend(self.entries.take_new());
+        let summaries = self.entries.take_new(&mut changes);
         let mut encoder = TaskEncoder::default();
         let packs = self.has_large_backlog();
         let (mut first, mut others) = (std::mem::take(&mut self.first), std::mem::take(&mut self.dirty));
@@ -79,7 +79,8 @@ impl Database {
                 changes.push(change(id.as_u128(), revision, Some(body)));
             }
         }
-        // Final states and keys precede the tombstones of their tasks. Otherwise a surviving prefix could lack both.
+        // Summaries, final states and keys precede the tombstones of their tasks. Otherwise a surviving prefix could lack both.
+        changes.extend(summaries);
         changes.extend(self.purged.take_changes());
         for key in std::mem::take(&mut self.keys_dirty) {
             if let Some(kept) = self.kept_keys.get(&key) {

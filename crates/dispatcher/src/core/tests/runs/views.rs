@@ -1,6 +1,7 @@
 //! Lists agree with bulk operations, and are not distorted by purges.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -113,12 +114,20 @@ fn last_results(leader: &Leader) -> (Vec<RunSummary>, Option<TaskState>, Option<
     (job.recent, schedule.last_state, schedule.recent.last().copied())
 }
 
-/// Archives all finished tasks, and purges them at a time at which no client holds any.
+/// Archives all finished tasks, and purges them.
 fn purge(leader: &mut Leader, retention: &Retention) {
     let now = leader.cluster.now();
     while let Some(batch) = leader.core().engine.open_batch().unwrap() {
         leader.core().engine.batch_archived(now, batch.id, &[]);
     }
+    purge_without_archiving(leader, retention);
+}
+
+/// Purges at a time at which no client holds any task.
+fn purge_without_archiving(leader: &mut Leader, retention: &Retention) {
+    let now = leader.cluster.now();
+    // Only the first purge after the end of a run applies this limit.
+    leader.core().engine.internals().settings.retention.schedule_count = retention.schedule_count;
     leader.core().engine.purge(now);
     leader.core().engine.internals().db.expire(retention, now.wall_ms + 60_000, 1_000);
 }
@@ -180,6 +189,71 @@ proptest! {
     }
 }
 
+/// Runs the schedule twelve times. The first run fails and is retained, and the next ten are purged. In the turn in
+/// which the last one ends, `retention` applies, and the leader fails after `written` records. Returns its successor and
+/// the runs, or `None` if the turn has fewer records.
+fn after_a_partial_turn(retention: &Retention, written: usize) -> Option<(Leader, [TaskId; 12])> {
+    let mut leader = start();
+    leader.core().engine.internals().settings.archive_backlog_bytes = None;
+    let now = leader.cluster.now();
+    let runs = std::array::from_fn(|n| TaskId::from_u128((u128::from(now.wall_ms) + n as u128) << 64));
+    for (n, task) in runs.into_iter().enumerate() {
+        let order = ScheduleOrder::Trigger { name: "s".parse().unwrap(), task };
+        leader.core().schedule_order(now, order, &mut 1_000_000).unwrap();
+        leader.settle();
+        if n == 0 {
+            leader.exit("migrate", 1, None);
+            leader.exit("rollback", 0, None);
+        } else if n < 11 {
+            leader.exit("migrate", 0, None);
+        }
+    }
+    purge_without_archiving(&mut leader, &Retention { count: 0, schedule_count: 0, ..Retention::default() });
+    leader.settle();
+    assert_eq!([runs[0], runs[10]].map(|id| leader.core().db().get(id).is_some()), [true, false]);
+
+    leader.report(leader.running()["migrate"], AttemptEnd::Exited { code: 0 }, None);
+    let has_ended = (0..10).any(|_| {
+        let changes = leader.core().take_changes();
+        leader.write(changes);
+        leader.core().run_controllers(now, &mut 1_000_000);
+        leader.core().dispatch(now);
+        leader.task(runs[11]).state() == TaskState::Succeeded
+    });
+    assert!(has_ended && leader.core().db().is_unwritten(runs[11]));
+    purge_without_archiving(&mut leader, retention);
+    let changes = leader.core().take_changes();
+    leader.write(changes.get(..written)?.to_vec());
+    leader.fail_over();
+    Some((leader, runs))
+}
+
+fn no_part_of_a_turn_shows_older_runs(retention: &Retention) {
+    for (leader, runs) in (0..).map_while(|written| after_a_partial_turn(retention, written)) {
+        let db = leader.cluster.core.db();
+        let result = db.schedule_results(&"s".parse().unwrap()).next().map(|(run, _)| run.task);
+        let has_ended = db.state_of(runs[11]).is_some_and(TaskState::is_final);
+        assert_eq!(result, Some(runs[if has_ended { 11 } else { 10 }]));
+        let listed = last_results(&leader).0.into_iter().rev().map(|run| run.id);
+        assert_eq!(Vec::from_iter(listed), runs[2..]);
+    }
+}
+
+#[test]
+fn a_result_survives_the_purge_of_an_older_run_while_the_next_end_is_unwritten() {
+    no_part_of_a_turn_shows_older_runs(&Retention {
+        failed_age: Duration::ZERO,
+        failed_count: 0,
+        schedule_count: 0,
+        ..Retention::default()
+    });
+}
+
+#[test]
+fn a_result_survives_limits_that_would_purge_the_next_run_as_it_ends() {
+    no_part_of_a_turn_shows_older_runs(&Retention { count: 0, schedule_count: 0, ..Retention::default() });
+}
+
 /// A tick and a trigger have the same time. The trigger succeeds, and the retry of the tick then fails.
 #[test]
 fn a_purged_retry_does_not_become_the_result() {
@@ -197,6 +271,8 @@ fn a_purged_retry_does_not_become_the_result() {
 #[test]
 fn a_purged_success_stays_between_an_older_failure_and_the_next_leaders_run() {
     let mut leader = start();
+    // The first purge enables the archive.
+    purge(&mut leader, &Retention::default());
     let failed = leader.submit(call());
     leader.exit("migrate", 1, None);
     leader.exit("rollback", 0, None);
