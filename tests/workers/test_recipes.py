@@ -279,7 +279,8 @@ def test_the_units_commands_reload_and_stop_a_worker(terminal: Terminal, tmp_pat
     assert terminal.evaluate(charge) == CHARGED
     slow = "\nimport os, time\n@app.task\ndef slow():\n    while not os.path.exists('go'): time.sleep(0.05)\n"
     terminal.shop.write_text(terminal.shop.read_text() + slow)
-    terminal.run(unit["ExecReload"].replace("$MAINPID", str(worker.child.pid)))
+    reload = unit["ExecReload"].removeprefix("/srv/shop/.venv/bin/")
+    terminal.run(reload.replace("$MAINPID", str(worker.child.pid)))
     id = terminal.evaluate("slow.submit().id")
     poll("the new task starts", lambda: node.get(f"/v1/tasks/{id}")["state"] == "running")
     worker.signal(signal.SIGTERM)

@@ -56,6 +56,13 @@ pub(super) fn check(operator: &Operator) -> Result<()> {
     runs_release(operator, "20")?;
     finish(operator, "reloaded", &id, "1", "1")?;
 
+    println!("== a reload and a start fail if the app cannot be imported");
+    run("cp /srv/shop/shop.py shop.py.good && echo 'import a_typo' >>/srv/shop/shop.py")?;
+    ensure!(!operator.succeeds(WORKER, "systemctl reload shop-worker")?, "the reload has succeeded");
+    run("systemctl is-active shop-worker")?;
+    ensure!(!operator.succeeds(WORKER, "systemctl restart shop-worker")?, "the start has succeeded");
+    run("cp shop.py.good /srv/shop/shop.py && systemctl restart shop-worker")?;
+
     println!("== a stop waits for a task and its subprocess");
     let id = hold(operator, "stopped")?;
     run("systemctl stop --no-block shop-worker")?;

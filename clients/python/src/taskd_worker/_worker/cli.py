@@ -46,6 +46,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         output.write("")
     if getattr(args, "action", None) == "schema":
         return outbox_commands.run(args, "")
+    if args.command == "reload":
+        return _reload(args.pid)
     if sum(map(bool, [args.target, args.django, args.celery])) != 1:
         parser.error("specify either MODULE:APP, --django SETTINGS or --celery APP")
     if args.backend and not args.django:
@@ -90,6 +92,15 @@ def main(argv: Sequence[str] | None = None) -> int:
         return _run(args)
     except KeyboardInterrupt:
         return 0
+
+
+def _reload(pid: int) -> int:
+    if sys.platform != "linux":
+        print("taskd-worker: reload requires Linux: send SIGHUP to the worker instead", file=sys.stderr)
+        return 1
+    from . import reloads
+
+    return reloads.run(pid)
 
 
 def _can_supervise() -> bool:
@@ -159,6 +170,12 @@ def _parser() -> argparse.ArgumentParser:
     dev = commands.add_parser("dev", help="run a worker and a private node, with its state in .taskd")
     relay = commands.add_parser("relay", help="run only the relay of the app's outbox", epilog=environment)
     relay.add_argument("--name", help="name of the relay (default: the host name)")
+    reload = commands.add_parser(
+        "reload",
+        help="reload a running worker's app, and wait for the result",
+        description="The exit code is 0 once new tasks use the new code, and 1 if the worker cannot load it.",
+    )
+    reload.add_argument("pid", metavar="PID", type=_integer(1, 2**31 - 1), help="ID of the worker's process")
     checker = commands.add_parser(
         "check",
         help="check that the app's code replays the open workflows",

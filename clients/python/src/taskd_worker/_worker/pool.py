@@ -77,6 +77,8 @@ class Pool:
         self.is_process_pool = False
         self.is_shared: bool = config["concurrency"] > 1
         """True if regular processes run several attempts concurrently."""
+        self.start_error: str | None = None
+        """The error of the latest process that could not be created since the last reload."""
         self._forks = False
         self._wants_decision_slots = False
         self._sharing_until = 0.0
@@ -240,6 +242,7 @@ class Pool:
                 process.kill()
         self._start_at = dict.fromkeys(Role, 0.0)
         self._sharing_until = 0.0
+        self.start_error = None
         self._check_at = 0
 
     def stop_replacing(self) -> None:
@@ -374,7 +377,8 @@ class Pool:
         try:
             process = Process(role, config, parent, self._selector, self._on_message)
         except OSError as error:
-            log.error("cannot start a handler process: %s", error)
+            self.start_error = f"cannot start a handler process: {error}"
+            log.error("%s", self.start_error)
             self._note_failed_start(now)
             self._back_off(role, now)
             return

@@ -31,16 +31,21 @@ class Release:
         # Until a reload, replacement processes must not mix this release with the packages of the next one.
         self.enter()
 
-    def enter(self) -> None:
-        """Makes new processes use the directory and the interpreter to which the links lead now."""
+    def enter(self) -> str | None:
+        """Makes new processes use the directory and the interpreter to which the links lead now.
+
+        Returns the problem if they remain in the previous release.
+        """
         try:
             if directory := self._follow(self._directory):
                 os.chdir(directory)
         except OSError as error:
-            log.error("cannot enter the new release: %s", error)
-            return
+            problem = f"cannot enter the new release: {error}"
+            log.error("%s", problem)
+            return problem
         if (executable := self._follow(self._executable)) and os.path.exists(executable):
             sys.executable = str(executable)
+        return None
 
     def _follow(self, path: Path) -> Path | None:
         """Returns the path that now corresponds to an original one, unless no link has led to it."""

@@ -18,7 +18,7 @@ from typing import Any
 
 from .._client.http import Response
 from .._endpoints import Endpoint, Settings
-from . import sources
+from . import service_manager, sources
 from .attempts import Attempts
 from .channel import Message
 from .collector import Collector
@@ -32,6 +32,7 @@ from .pool import Pool
 from .process import Process, Role, describe_exit
 from .relay_process import RelayProcess
 from .release import Release
+from .reloads import Reloads
 from .schedules import Schedules
 from .session import LABELS_MAX, Session
 from .tails import Tails
@@ -83,6 +84,7 @@ class Supervisor:
         child = {**config.child, "has_uploads": True, "has_output": True}
         self._pool = Pool(self._selector, config.processes, child, self._on_message, self._on_exit)
         self._pool.exit_seconds = _EXIT_SECONDS
+        self._reloads = Reloads(self._pool)
         self._placement = Placement(self._session, self._pool)
         histories = Histories(config.cache_bytes)
         self._uploader = Uploader(self._wake)
@@ -127,6 +129,7 @@ class Supervisor:
             signal.set_wakeup_fd(self._waker.fileno(), warn_on_full_buffer=False)
             for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD):
                 signal.signal(number, lambda *_: None)
+            self._reloads.listen()
             try:
                 while not (self._failed or self._session.has_left or clock() >= self._exit_at):
                     self._poll(self._advance())
@@ -149,6 +152,7 @@ class Supervisor:
             self._release_at = math.inf
             self._attempts.release_all(now)
         deadline = min(self._attempts.advance(now), self._pool.advance(now), self._uploads.advance(now))
+        self._reloads.advance()
         if session.leaving and not session.held and not session.ends:
             self._exit_at = min(self._exit_at, now + _LEAVE_SECONDS)
         deadline = min(deadline, self._release_at, self._exit_at)
@@ -213,7 +217,9 @@ class Supervisor:
 
     def _reload(self) -> None:
         log.info("reloading the app; running tasks finish in their old processes")
-        self._release.enter()
+        self._reloads.begin()
+        if problem := self._release.enter():
+            self._reloads.fail(problem)
         self._pool.reload()
         self._is_relay_outdated = True
 
@@ -232,6 +238,7 @@ class Supervisor:
         waiting = f"; waiting up to {timeout:g} s for {running} running tasks" if running else ""
         log.info("shutting down%s", waiting)
         self._session.leaving = True
+        self._reloads.close()
         if self._schedules:
             self._schedules.are_retained = False
         self._signaled_at = now
@@ -262,11 +269,12 @@ class Supervisor:
             dump = f"\n{process.dump}" if process.dump else ""
             if process.error or not self._link:
                 message = f"cannot load the app: {process.error or f'the handler process {cause}{dump}'}"
-                (log.error if self._link else self._fail)(message)
             else:
                 name = "fork parent" if process.role is Role.PARENT else "handler process"
                 running = f" while running {self._attempts.describe(process)}" if process.attempts else ""
-                log.error("%s %d %s%s%s", name, process.pid, cause, running, dump)
+                message = f"{name} {process.pid} {cause}{running}{dump}"
+            (log.error if self._link else self._fail)(message)
+            self._reloads.on_crash(process, message)
         self._collector.on_exit(process)
         self._attempts.on_exit(process, cause)
 
@@ -300,6 +308,8 @@ class Supervisor:
                 self._pool.exit_seconds = _HOOK_SECONDS
             if self._link is None:
                 self._connect(self._settings())
+                # Readiness must not depend on the cluster, or an outage would fail the start.
+                service_manager.notify_ready()
             elif self._schedules and self._schedules.declared != description["schedules"]:
                 self._abandon_schedules()
 
@@ -404,6 +414,7 @@ class Supervisor:
         self._failed = True
 
     def _close(self) -> None:
+        self._reloads.close()
         if unreported := len(self._session.held) + len(self._session.ends):
             log.warning("%d attempts were not reported; the cluster will consider them lost", unreported)
         if self._link:

@@ -1,0 +1,96 @@
+"""The results that a worker reports to `taskd-worker reload` and to its service manager."""
+
+import socket
+import subprocess
+from pathlib import Path
+
+import hazards
+import pytest
+from processes import WORKER, Worker, environment, until
+from sites import Site, both_pools
+
+FAILURES = {
+    "import a_missing_module_name": "a_missing_module_name",
+    "application = None": "app",
+    "from hazards import app\n@app.on_startup\ndef connect(): raise OSError('no database')": "no database",
+    "import os\nos._exit(7)": "exited with code 7",
+}
+
+
+def command(pid: int) -> list[str]:
+    return [*WORKER, "reload", str(pid)]
+
+
+def reload(pid: int) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        command(pid), env=environment(), capture_output=True, text=True, timeout=90, check=False
+    )
+
+
+@both_pools
+def test_the_command_reports_whether_the_new_code_is_in_use(site: Site, pool: str) -> None:
+    source = site.directory / "release.py"
+    source.write_text("from hazards import app")
+    with site.worker(pool, 4, module="release") as worker:
+        running = hazards.hold.submit("go")
+        old = site.started(running)
+        for text, cause in FAILURES.items():
+            source.write_text(text)
+            result = reload(worker.process.pid)
+            assert result.returncode == 1 and cause in result.stderr, result
+            assert hazards.pid.submit().result(60) > 0
+        source.write_text("from hazards import app, pid\npid._function = lambda: -1")
+        result = reload(worker.process.pid)
+        assert (result.returncode, result.stderr) == (0, "")
+        assert {handle.result(60) for handle in [hazards.pid.submit() for _ in range(8)]} == {-1}
+        site.open("go")
+        assert running.result(60) == old
+
+
+def test_a_dangling_link_fails_the_reload(site: Site) -> None:
+    (site.directory / "first").mkdir()
+    (link := site.directory / "current").symlink_to("first")
+    env = environment(TASKD_URL=site.dev.url, PWD=str(link))
+    with Worker(site.directory / "first", [*WORKER, "run", "hazards:app"], env) as worker:
+        link.unlink()
+        link.symlink_to("missing")
+        result = reload(worker.process.pid)
+        assert result.returncode == 1 and "cannot enter the new release" in result.stderr, result
+
+
+def test_a_shutdown_ends_the_wait(site: Site) -> None:
+    source = site.directory / "release.py"
+    source.write_text("from hazards import app")
+    with site.worker("thread", 1, module="release") as worker:
+        source.write_text("import time\ntime.sleep(120)")
+        waiting = subprocess.Popen(command(worker.process.pid), env=environment(), stderr=subprocess.PIPE)
+        until(lambda: "reloading the app" in worker.log(), "the reload")
+    assert b"shutting down" in waiting.communicate(timeout=60)[1]
+    assert waiting.returncode == 1
+
+
+def test_another_process_receives_no_signal() -> None:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as other:
+        result = reload(other.pid)
+    assert result.returncode == 1 and "is not a running Python worker" in result.stderr
+    assert other.returncode == 0
+
+
+@pytest.mark.parametrize("module", ["hazards", "a_missing_module_name"])
+def test_a_worker_is_ready_once_its_app_has_loaded(tmp_path: Path, module: str) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        # No node listens on this socket.
+        env = environment(NOTIFY_SOCKET=manager.getsockname(), TASKD_URL=f"unix:{tmp_path}/node")
+        worker = Worker(tmp_path, [*WORKER, "run", f"{module}:app"], env)
+        try:
+            if module == "hazards":
+                manager.settimeout(60)
+                assert manager.recv(64) == b"READY=1"
+            else:
+                assert worker.process.wait(60) == 1
+                with pytest.raises(BlockingIOError):
+                    manager.recv(64, socket.MSG_DONTWAIT)
+        finally:
+            worker.process.terminate()
+            worker.process.wait(45)
