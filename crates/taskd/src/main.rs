@@ -11,6 +11,7 @@ fn main() -> ExitCode {
     match args.nth(1) {
         Some(command) if command == "shim" => return runner::shim::main(args),
         Some(command) if command == "vip-guard" => return vip::guard::main(),
+        Some(command) if command == "reload-node" => return cli::reload_node(args).into(),
         Some(command) if command == "serve" || command == "keeper" => {
             if let Some(code) = runner::shim::reap_if_pid_1() {
                 return code;

@@ -17,16 +17,17 @@ impl Recorder {
     }
 
     /// Runs `reload` and records the changes that it accepted. `reload` returns `None` if the file could not be loaded.
-    /// Blocking.
-    pub(super) fn reload(&self, reload: impl FnOnce() -> Option<Accepted>) {
+    /// Returns true if nothing was rejected. Blocking.
+    pub(super) fn reload(&self, reload: impl FnOnce() -> Option<Accepted>) -> bool {
         let file = self.0.borrow().as_ref().map(|applied| applied.file.clone());
         let current = file.and_then(|file| Applied::of(&file));
-        let Some(accepted) = reload() else { return };
+        let Some(accepted) = reload() else { return false };
         self.0.send_modify(|applied| {
             if let (Some(applied), Some(current)) = (applied, &current) {
                 applied.reload(current, accepted);
             }
         });
+        accepted.access && accepted.encryption
     }
 
     /// Writes the record now and after each reload. A blocked disk does not delay the caller's handling of signals.

@@ -47,6 +47,7 @@ mod own_unit;
 mod prefix;
 #[cfg(test)]
 mod reference;
+mod reload;
 mod rollback;
 mod run;
 mod schedule;
@@ -81,6 +82,7 @@ pub use self::batch::fuzz::check as check_batch;
 pub use self::exit::Exit;
 use self::failure::Failure;
 use self::output::Output;
+pub use self::reload::reload_node;
 
 /// Parses the process's arguments, runs the command, and returns the exit code. A daemon calls
 /// `release_memory` periodically, which should make the allocator return its unused pages.

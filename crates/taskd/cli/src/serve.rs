@@ -17,6 +17,7 @@ use super::args::ServeArgs;
 use super::failure::Failure;
 use super::memory;
 use super::output;
+use super::reload::Waiters;
 use super::service_manager::ServiceManager;
 use super::signals::{Hangup, Signals};
 use super::welcome::Welcome;
@@ -49,6 +50,7 @@ fn died(error: anyhow::Error) -> Failure {
 
 pub(super) fn main(args: &ServeArgs, release_memory: fn()) -> Result<Exit, Failure> {
     let hangup = Hangup::listen().map_err(|error| died(error.into()))?;
+    let waiters = Waiters::listen();
     // The kernel discards the signals for which PID 1 has no handler.
     let early = (std::process::id() == 1).then(Signals::listen);
     let flags = Flags {
@@ -91,7 +93,7 @@ pub(super) fn main(args: &ServeArgs, release_memory: fn()) -> Result<Exit, Failu
     let signals = early.unwrap_or_else(Signals::listen).map_err(|error| died(error.into()))?;
     let runtime = build_runtime().map_err(|error| died(error.into()))?;
     let log = telemetry::install(&settings).map_err(unusable)?;
-    let node = run(config, failpoints, (signals, hangup), load, &recorder, &log, welcome);
+    let node = run(config, failpoints, (signals, hangup, waiters), load, &recorder, &log, welcome);
     let done = runtime.block_on(memory::releasing(release_memory, node));
     log.flush();
     runtime.shutdown_timeout(LEFTOVERS_WITHIN);
@@ -132,7 +134,7 @@ fn http(args: &ServeArgs, configured: Http) -> Http {
 async fn run(
     config: Config,
     failpoints: Failpoints,
-    (mut signals, hangup): (Signals, Hangup),
+    (mut signals, hangup, waiters): (Signals, Hangup, Waiters),
     load: Load,
     recorder: &Recorder,
     log: &telemetry::Queue,
@@ -161,7 +163,7 @@ async fn run(
         log.line(&welcome.message(node.address(), node::web_url(&node)));
     }
     let stop = node.stop_requester();
-    let mut reloads = pin!(reload_on_hangup(hangup, node.reloader(), load, recorder));
+    let mut reloads = pin!(reload_on_hangup(hangup, waiters, node.reloader(), load, recorder));
     let mut summaries = node.summaries();
     let mut show_status = pin!(async {
         while manager.listens() {
@@ -203,16 +205,17 @@ fn stop_within(config: &Config) -> Duration {
 /// Reloads the configuration after each SIGHUP. A blocked disk does not delay the caller's handling of other signals.
 async fn reload_on_hangup(
     mut hangup: Hangup,
+    waiters: Waiters,
     reloader: Reloader,
     load: Load,
     recorder: &Recorder,
 ) -> Infallible {
+    let recorder = recorder.clone();
+    let reload_once = Arc::new(move || waiters.report(|| recorder.reload(|| reload(&reloader, load()))));
     loop {
         hangup.next().await;
-        let (reloader, load, recorder) = (reloader.clone(), Arc::clone(&load), recorder.clone());
-        if let Err(error) =
-            lifecycle::spawn_blocking(move || recorder.reload(|| reload(&reloader, load()))).await
-        {
+        let reload_once = Arc::clone(&reload_once);
+        if let Err(error) = lifecycle::spawn_blocking(move || reload_once()).await {
             tracing::error!("SIGHUP: reload failed: {error}");
         }
     }

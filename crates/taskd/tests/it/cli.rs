@@ -47,7 +47,7 @@ fn help_is_there_for_every_command() {
         assert_eq!((code, stderr.as_str()), (0, ""), "{args:?}");
         let stdout = stdout.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(stdout.contains(text), "{args:?} should say {text:?}: {stdout}");
-        for hidden in ["shim", "vip-guard"] {
+        for hidden in ["shim", "vip-guard", "reload-node"] {
             assert!(!stdout.contains(hidden), "{hidden} is nobody's business");
         }
     }

@@ -55,6 +55,7 @@ mod quota;
 mod readiness;
 mod reattach;
 mod released;
+mod reload;
 mod retention;
 mod rollback;
 mod roster;

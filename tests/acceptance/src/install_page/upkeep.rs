@@ -24,7 +24,9 @@ pub(super) fn maintain(operator: &mut Operator) -> Result<()> {
     }
     operator.show(1, VERIFY)?;
     dry_run(operator, 1, "taskd cluster invite n4=10.0.0.4")?;
-    operator.run(1, "systemctl reload taskd-node")?;
+    operator.run(1, "cp -p /etc/taskd/taskd.toml /tmp && echo 'a typo' >>/etc/taskd/taskd.toml")?;
+    operator.run(1, "! systemctl reload taskd-node && systemctl is-active taskd-node")?;
+    operator.run(1, "cp /tmp/taskd.toml /etc/taskd && systemctl reload taskd-node")?;
 
     for &number in THREE {
         operator.show(number, "taskd cluster update --https")?;
