@@ -1,5 +1,5 @@
-# Run with `promtool test rules taskd.rules*.test.yml`. This file and taskd.rules.days.test.yml check that each alert fires only
-# when expected. n1 and n2 are nodes of a cluster whose scrape job is taskd.
+# Run with `promtool test rules taskd.rules*.test.yml`. This file and taskd.rules.days.test.yml check that
+# each alert fires only when expected. n1 and n2 are nodes of a cluster whose scrape job is taskd.
 rule_files: [taskd.rules.yml]
 evaluation_interval: 5s
 tests:

@@ -1,5 +1,7 @@
 """The results that a worker reports to `taskd-worker reload` and to its service manager."""
 
+import os
+import signal
 import socket
 import subprocess
 from pathlib import Path
@@ -7,7 +9,7 @@ from pathlib import Path
 import hazards
 import pytest
 from processes import WORKER, Worker, environment, until
-from sites import Site, both_pools
+from sites import Site, both_pools, stat
 
 FAILURES = {
     "import a_missing_module_name": "a_missing_module_name",
@@ -45,6 +47,27 @@ def test_the_command_reports_whether_the_new_code_is_in_use(site: Site, pool: st
         assert {handle.result(60) for handle in [hazards.pid.submit() for _ in range(8)]} == {-1}
         site.open("go")
         assert running.result(60) == old
+
+
+@both_pools
+def test_reloads_do_not_wait_for_tasks_that_occupy_all_slots(site: Site, pool: str) -> None:
+    with site.worker(pool, 1) as worker:
+        running = hazards.hold.submit("go")
+        old = site.started(running)
+        assert [reload(worker.process.pid).returncode for _ in range(3)] == [0] * 3
+        site.open("go")
+        assert running.result(60) == old
+
+
+def test_the_children_of_a_dead_fork_parent_are_not_new(site: Site) -> None:
+    source = site.directory / "release.py"
+    source.write_text("from hazards import app")
+    with site.worker("process", 1, module="release") as worker:
+        parent = int(stat(hazards.pid.submit().result(60))[1])
+        source.write_text("import a_missing_module_name")
+        os.kill(parent, signal.SIGKILL)
+        until(lambda: "a_missing_module_name" in worker.log(), "the failed replacement")
+        assert reload(worker.process.pid).returncode == 1
 
 
 def test_a_dangling_link_fails_the_reload(site: Site) -> None:

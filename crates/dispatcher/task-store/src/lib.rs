@@ -18,7 +18,8 @@
 //!   written. The revision of a key increases with every change, even across its deletion and across terms of leadership.
 //! - The state of a task changes only in [`Task::transition`].
 //! - Any prefix of [`Database::take_changes`] is safe to recover from: a task precedes the record that marks its cause as
-//!   handled, and the final state and idempotency key of a purged task precede its tombstone.
+//!   handled, and the final state and idempotency key of a purged task precede its tombstone. The summary of a
+//!   purged run follows all task records, and precedes the run's tombstone.
 //! - Retention never purges a task with an attempt that may still run, a cancelled dependent before its prerequisites, or the
 //!   task of a step before its run.
 //! - With an archive, a finished task is purged only after it is archived, or else counted in a gap that precedes its tombstone.

@@ -1,7 +1,8 @@
 //! Reports the result of a reload to `taskd reload-node PID`, which is the `ExecReload` command of the units.
 //!
-//! A signal has no response. The command therefore connects to an abstract socket of the node before it sends SIGHUP. The node
-//! accepts connections only when a reload begins, and responds when it ends. A connection alone has no effect.
+//! A signal has no response. The command therefore connects to an abstract socket of the node before it sends
+//! SIGHUP. The node accepts connections only when a reload begins, and responds when it ends. A connection
+//! alone has no effect.
 
 use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
@@ -51,8 +52,8 @@ impl Waiters {
         Self(listen().ok())
     }
 
-    /// Runs `reload`, which returns false if it has rejected any settings. Sends that result to the commands that were
-    /// already waiting, because the files may have changed for later ones.
+    /// Runs `reload`, which returns false if it has rejected any settings. Sends that result to the commands
+    /// that were already waiting, because the files may have changed for later ones.
     pub(super) fn report(&self, reload: impl FnOnce() -> bool) {
         let is_permitted = |stream: &UnixStream| {
             getsockopt(stream, PeerCredentials)
@@ -104,7 +105,7 @@ fn request(pid: Pid) -> Result<(), String> {
     if response == [APPLIED] {
         return Ok(());
     }
-    Err("the node has not applied some or all of the new settings; its log has the cause".to_owned())
+    Err("the node has rejected some or all of the new settings; its log has the cause".to_owned())
 }
 
 /// Returns `None` if nothing listens for the process.
@@ -117,7 +118,7 @@ fn connect(pid: Pid) -> io::Result<Option<UnixStream>> {
         other => other?,
     }
     if getsockopt(&stream, PeerCredentials)?.pid() != pid.as_raw() {
-        return Err(io::Error::other("another process has the node's socket"));
+        return Err(io::Error::other("another process owns the node's socket"));
     }
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(RESULT_TIMEOUT))?;

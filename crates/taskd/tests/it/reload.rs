@@ -32,7 +32,7 @@ async fn the_command_fails_unless_the_node_has_applied_its_files() {
     fs::write(&rules, "operater = 'user:*'").unwrap();
     let rejected = reload(node.pid());
     assert_eq!(rejected.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&rejected.stderr).contains("has not applied"), "{rejected:?}");
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("has rejected"), "{rejected:?}");
     assert_eq!(fingerprint().await, before);
 
     fs::write(&rules, "operator = 'user:*'\nreader = 'user:root'").unwrap();

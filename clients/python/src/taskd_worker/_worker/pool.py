@@ -56,7 +56,7 @@ class Pool:
     """Keeps `size` handler processes running, and at most one more process for each of their slots.
 
     A dedicated kind of the process pool has further processes, which never run another kind. So do
-    decisions, if they have slots of their own.
+    decisions, if they have slots of their own. A reload can exceed the limit by one process.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Pool:
         self.is_shared: bool = config["concurrency"] > 1
         """True if regular processes run several attempts concurrently."""
         self.start_error: str | None = None
-        """The error of the latest process that could not be created since the last reload."""
+        """Set if a process that the latest reload needs could not be created."""
         self._forks = False
         self._wants_decision_slots = False
         self._sharing_until = 0.0
@@ -315,7 +315,8 @@ class Pool:
         # A shared process is replaced while it drains, because one long task would otherwise idle its slots.
         current = [p for p in self.processes if p.role is Role.REGULAR and not p.outdated]
         if sum(not (self.is_shared and p.retired and p.served) for p in current) < self._size:
-            if self._has_room():
+            # Otherwise a reload would wait for a task to finish if earlier processes occupy all slots.
+            if self._has_room(spare=int(self._count_draining() >= self._slots)):
                 self._start(Role.REGULAR, now, parent)
             else:
                 self._retire_idle_extra()
@@ -350,8 +351,12 @@ class Pool:
             log.warning("a process for %s failed to start, so the next ones skip worker_process_init", kind)
             self._kinds_without_hooks.add(kind)
 
-    def _has_room(self) -> bool:
-        return sum(not process.kind for process in self.processes) < self._size + self._slots
+    def _has_room(self, spare: int = 0) -> bool:
+        return sum(not process.kind for process in self.processes) < self._size + self._slots + spare
+
+    def _count_draining(self) -> int:
+        """Returns the number of processes that exist only for their running attempts."""
+        return sum(bool(p.attempts) and (p.retired or p.role is Role.EXTRA) for p in self.processes)
 
     def _retire_idle_extra(self) -> None:
         idle = [p for p in self.processes if p.role is Role.EXTRA and not p.kind and not p.attempts]
@@ -377,8 +382,10 @@ class Pool:
         try:
             process = Process(role, config, parent, self._selector, self._on_message)
         except OSError as error:
-            self.start_error = f"cannot start a handler process: {error}"
-            log.error("%s", self.start_error)
+            problem = f"cannot start a handler process: {error}"
+            log.error("%s", problem)
+            if role is not Role.EXTRA and not (parent and parent.outdated):
+                self.start_error = problem
             self._note_failed_start(now)
             self._back_off(role, now)
             return

@@ -95,7 +95,7 @@ class Reloads:
             self._waiters.pop(0).close()
 
     def _is_new(self, process: Process) -> bool:
-        return (process.parent or process) not in self._old
+        return process not in self._old and process.parent not in self._old
 
     def _respond(self, response: bytes) -> None:
         for waiter in self._waiters:
@@ -126,10 +126,17 @@ def run(pid: int) -> int:
 def _request(pid: int) -> bytes:
     with socket.socket(socket.AF_UNIX) as sock:
         sock.settimeout(_RESULT_SECONDS)
-        # SIGHUP would terminate most other processes.
-        sock.connect(_address(pid))
+        # A connection stays queued until the next reload, even if the signal is not permitted.
+        os.kill(pid, 0)
+        try:
+            # SIGHUP would terminate most other processes.
+            sock.connect(_address(pid))
+        except BlockingIOError:
+            # The reload also empties the queue.
+            os.kill(pid, signal.SIGHUP)
+            raise OSError("too many commands are waiting for a result; try again") from None
         if _peer(sock)[0] != pid:
-            raise OSError("another process has its socket")
+            raise OSError("another process owns its socket")
         os.kill(pid, signal.SIGHUP)
         with sock.makefile("rb") as stream:
             return stream.read(len(_FAILED) + _CAUSE_BYTES_MAX)

@@ -1,8 +1,8 @@
 //! Entries: named values of any size, each stored as a series of records.
 //!
 //! New parts are written before the tasks of the same turn, and replaced parts are deleted after them. Any surviving prefix thus
-//! has every entry that its tasks refer to. [Summaries](super::last_results) refer to tasks instead, and so follow them.
-//! A new leader deletes incomplete entries, and those whose tasks do not exist.
+//! has every entry that its tasks refer to. [Summaries](super::last_results) depend on tasks instead, and so
+//! follow them. A new leader deletes incomplete entries, and those whose tasks do not exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};

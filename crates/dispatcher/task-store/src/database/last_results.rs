@@ -1,8 +1,9 @@
 //! The latest runs of jobs and schedules, whether they are retained or purged.
 //!
-//! Failures are retained longer than successes, so the retained runs alone would misrepresent a job. A purge therefore stores a summary
-//! of each run that is still among the latest. Summaries precede tombstones in the log, so a new leader finds the run or its summary.
-//! They follow the records of the runs that have displaced earlier summaries, so a run is purged only after it has been written.
+//! Failures are retained longer than successes, so the retained runs alone would misrepresent a job. A purge
+//! therefore stores a summary of each run that is still among the latest. Summaries precede tombstones in the
+//! log, so a new leader finds the run or its summary. They follow the task records, because they omit the runs
+//! that newer ones have displaced. For the same reason, a run with an unwritten change is not purged.
 //!
 //! **Invariant:** only regular runs are results of a schedule. A repetition of its latest run becomes regular
 //! in the change that records its success, so notices, metrics, retention and the archive need no rule for it.

@@ -79,7 +79,8 @@ impl Database {
                 changes.push(change(id.as_u128(), revision, Some(body)));
             }
         }
-        // Summaries, final states and keys precede the tombstones of their tasks. Otherwise a surviving prefix could lack both.
+        // Summaries, final states and keys precede the tombstones of their tasks. Otherwise a surviving
+        // prefix could lack both.
         changes.extend(summaries);
         changes.extend(self.purged.take_changes());
         for key in std::mem::take(&mut self.keys_dirty) {

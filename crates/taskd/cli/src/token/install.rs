@@ -112,15 +112,17 @@ fn store(entry: &Entry, path: &Path, replace: bool) -> Result<Rules, Failure> {
 async fn reload(client: &Client, unit: &str, rules: &Rules) -> Result<(), String> {
     let done = Command::new("systemctl").args(["reload", unit]).kill_on_drop(true).output().await;
     let done = done.map_err(|error| format!("cannot run systemctl: {error}"))?;
-    if !done.status.success() {
+    let fingerprint = rules.fingerprint();
+    let has_rules = async || {
+        let status = client.status().await.map_err(|error| error.to_string())?;
+        Ok::<_, String>(status.access.is_some_and(|access| access.rules == fingerprint))
+    };
+    // The node may have rejected only unrelated settings.
+    if !done.status.success() && has_rules().await != Ok(true) {
         return Err(String::from_utf8_lossy(&done.stderr).trim().to_owned());
     }
-    let fingerprint = rules.fingerprint();
-    loop {
-        let status = client.status().await.map_err(|error| error.to_string())?;
-        if status.access.is_some_and(|access| access.rules == fingerprint) {
-            return Ok(());
-        }
+    while !has_rules().await? {
         sleep(POLL_INTERVAL).await;
     }
+    Ok(())
 }

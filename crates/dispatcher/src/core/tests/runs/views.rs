@@ -1,7 +1,6 @@
 //! Lists agree with bulk operations, and are not distorted by purges.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -189,9 +188,9 @@ proptest! {
     }
 }
 
-/// Runs the schedule twelve times. The first run fails and is retained, and the next ten are purged. In the turn in
-/// which the last one ends, `retention` applies, and the leader fails after `written` records. Returns its successor and
-/// the runs, or `None` if the turn has fewer records.
+/// Runs the schedule twelve times. The first run fails and is retained, and the next ten are purged. In the
+/// turn in which the last one ends, `retention` applies, and the leader fails after `written` records.
+/// Returns its successor and the runs, or `None` if the turn has fewer records.
 fn after_a_partial_turn(retention: &Retention, written: usize) -> Option<(Leader, [TaskId; 12])> {
     let mut leader = start();
     leader.core().engine.internals().settings.archive_backlog_bytes = None;
@@ -222,6 +221,7 @@ fn after_a_partial_turn(retention: &Retention, written: usize) -> Option<(Leader
     });
     assert!(has_ended && leader.core().db().is_unwritten(runs[11]));
     purge_without_archiving(&mut leader, retention);
+    assert_eq!(leader.core().db().get(runs[0]).is_none(), retention.failed_count == 0);
     let changes = leader.core().take_changes();
     leader.write(changes.get(..written)?.to_vec());
     leader.fail_over();
@@ -242,9 +242,9 @@ fn no_part_of_a_turn_shows_older_runs(retention: &Retention) {
 #[test]
 fn a_result_survives_the_purge_of_an_older_run_while_the_next_end_is_unwritten() {
     no_part_of_a_turn_shows_older_runs(&Retention {
-        failed_age: Duration::ZERO,
+        count: 0,
         failed_count: 0,
-        schedule_count: 0,
+        schedule_count: 1,
         ..Retention::default()
     });
 }
