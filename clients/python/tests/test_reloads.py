@@ -4,12 +4,14 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import hazards
 import pytest
 from processes import WORKER, Worker, environment, until
 from sites import Site, both_pools, stat
+from taskd_worker._worker.release import Release
 
 FAILURES = {
     "import a_missing_module_name": "a_missing_module_name",
@@ -68,6 +70,37 @@ def test_the_children_of_a_dead_fork_parent_are_not_new(site: Site) -> None:
         os.kill(parent, signal.SIGKILL)
         until(lambda: "a_missing_module_name" in worker.log(), "the failed replacement")
         assert reload(worker.process.pid).returncode == 1
+
+
+@both_pools
+def test_a_reload_replaces_one_whose_startup_hook_hangs(site: Site, pool: str) -> None:
+    source = site.directory / "release.py"
+    source.write_text("from hazards import app")
+    with site.worker(pool, 2, module="release") as worker:
+        hook = "@app.on_startup\ndef hang():\n    note('hooks', 1)\n    time.sleep(300)"
+        source.write_text(f"import time\nfrom hazards import app, note\n{hook}")
+        worker.process.send_signal(signal.SIGHUP)
+        until(lambda: len(site.notes("hooks")) == (2 if pool == "process" else 1), "the hooks")
+        source.write_text("from hazards import app, pid\npid._function = lambda: -1")
+        assert reload(worker.process.pid).returncode == 0
+        assert hazards.pid.submit().result(60) == -1
+
+
+def test_a_release_without_an_interpreter_is_not_entered(tmp_path, monkeypatch) -> None:
+    for name in ("first", "second"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "first/python").touch()
+    (link := tmp_path / "current").symlink_to("first")
+    monkeypatch.chdir(link)
+    monkeypatch.setattr(sys, "executable", str(link / "python"))
+    release = Release()
+    link.unlink()
+    link.symlink_to("second")
+    assert "second/python" in release.enter()
+    assert (Path.cwd().name, Path(sys.executable).parent.name) == ("first", "first")
+    (tmp_path / "second/python").touch()
+    assert release.enter() is None
+    assert (Path.cwd().name, Path(sys.executable).parent.name) == ("second", "second")
 
 
 def test_a_dangling_link_fails_the_reload(site: Site) -> None:

@@ -470,6 +470,9 @@ class Pool:
             self._kinds_without_hooks.clear()
             for other in self.processes:
                 other.outdated = True
+                # Its startup hook may hang, and the new processes need its room.
+                if not other.ready and not other.retired:
+                    other.kill()
             for other in self.parents:
                 if other is not process:
                     other.retired, other.ready = True, False

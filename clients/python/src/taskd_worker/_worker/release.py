@@ -34,18 +34,19 @@ class Release:
     def enter(self) -> str | None:
         """Makes new processes use the directory and the interpreter to which the links lead now.
 
-        Returns the problem if they keep the previous release's directory or interpreter.
+        If either is missing, this changes nothing, and returns the problem.
         """
         try:
-            if directory := self._follow(self._directory):
-                os.chdir(directory)
             if executable := self._follow(self._executable):
                 executable.stat()
-                sys.executable = str(executable)
+            if directory := self._follow(self._directory):
+                os.chdir(directory)
         except OSError as error:
             problem = f"cannot enter the new release: {error}"
             log.error("%s", problem)
             return problem
+        if executable:
+            sys.executable = str(executable)
         return None
 
     def _follow(self, path: Path) -> Path | None:

@@ -220,6 +220,7 @@ class Supervisor:
         self._reloads.begin()
         if problem := self._release.enter():
             self._reloads.fail(problem)
+            return
         self._pool.reload()
         self._is_relay_outdated = True
 
