@@ -1,5 +1,6 @@
 //! Phases of a node's virtual IPs. Each phase owns the resources that exist only during it.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,10 @@ pub use machine::{Cleaning, EDGES, Edge, MERMAID, Phase, PhaseId, Releasing, Ser
 
 /// Time that is reserved at the end of a stop, so that the loop's task can return before the stop's deadline.
 const JOIN_RESERVE: Duration = Duration::from_millis(200);
+
+/// Time that a cancelled cleanup has to finish. Dropping it would not stop a write of the database, which
+/// must not continue after the node has unlocked its data directory.
+const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
 /// The running loop that manages a node's virtual IPs, with the channel that stops it.
 #[derive(Debug)]
@@ -48,10 +53,17 @@ impl Report {
 async fn start(options: Options, cancel: CancellationToken) -> Result<Core, CleanFailure> {
     let (stalls, clock) = (options.pulse.clone(), Arc::clone(&options.clock));
     stalls.phase(PhaseId::Cleaning.as_str(), clock.now());
+    if cancel.is_cancelled() {
+        return Err(CleanFailure::Cancelled);
+    }
+    let mut preparing = pin!(Driver::prepare(options));
     let prepared = tokio::select! {
         biased;
-        () = cancel.cancelled() => Err(CleanFailure::Cancelled),
-        prepared = Driver::prepare(options) => prepared,
+        () = cancel.cancelled() => {
+            let _ = time::timeout(CANCEL_GRACE, &mut preparing).await;
+            Err(CleanFailure::Cancelled)
+        }
+        prepared = &mut preparing => prepared,
     };
     let (mode, mode_seen) = watch::channel(Mode::Serving);
     let (driver, handle) = prepared?.into_driver(mode_seen);

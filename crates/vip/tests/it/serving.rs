@@ -199,6 +199,12 @@ async fn serve(
     dir: &TempDir,
     adjust: impl FnOnce(&mut Options),
 ) -> Vip<Serving> {
+    let mut options = options(name, machine, network, dir);
+    adjust(&mut options);
+    Vip::new(options).clean(CancellationToken::new()).await.expect("it can be cleaned")
+}
+
+fn options(name: &NodeId, machine: &Memory, network: &DryRun, dir: &TempDir) -> Options {
     let hook = dir.path().join("hook");
     // The release hook is slow.
     let text = format!("#!/bin/sh\n[ $1 = take ] || sleep 0.3\necho $* >> {}\n", hooks(dir).display());
@@ -209,7 +215,7 @@ async fn serve(
         hooks: Hooks { on_take: Some(hook.clone()), on_release: Some(hook) },
         ..Facts::default()
     };
-    let mut options = Options {
+    Options {
         node: name.clone(),
         incarnation: Incarnation::from_u128(7),
         data_dir: dir.path().to_owned(),
@@ -228,9 +234,20 @@ async fn serve(
         withheld_variables: Vec::new(),
         metrics: vip::Metrics::default(),
         failsafe: None,
-    };
-    adjust(&mut options);
-    Vip::new(options).clean(CancellationToken::new()).await.expect("it can be cleaned")
+    }
+}
+
+#[tokio::test]
+async fn a_cancelled_cleanup_leaves_no_write_in_progress() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(&"n1".parse().unwrap(), &Memory::new(BootClock::shared()), &DryRun::new(), &dir);
+    let cancel = CancellationToken::new();
+    // The first poll starts to create the database.
+    let (cleaned, ()) =
+        tokio::join!(biased; Vip::new(options).clean(cancel.clone()), async { cancel.cancel() });
+    assert!(matches!(cleaned, Err(vip::CleanFailure::Cancelled)));
+    let files = ["vips.json", "vips.spare", "vips.tmp"].map(|name| dir.path().join(name).exists());
+    assert_eq!(files, [true, true, false]);
 }
 
 /// Continuously checks all machines for duplicate addresses.
