@@ -52,6 +52,39 @@ def test_the_command_reports_whether_the_new_code_is_in_use(site: Site, pool: st
 
 
 @both_pools
+def test_a_file_with_the_same_size_and_time_is_new_code(site: Site, pool: str, monkeypatch) -> None:
+    def deploy(version: int) -> None:
+        source = site.directory / "release.py"
+        source.write_text(f"from hazards import app, pid\npid._function = lambda: {version}")
+        os.utime(source, (1, 1))
+
+    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
+    monkeypatch.delenv("PYTHONPYCACHEPREFIX", raising=False)
+    deploy(1)
+    with site.worker(pool, 1, module="release") as worker:
+        assert list(site.directory.glob("__pycache__/release.*"))
+        deploy(2)
+        assert reload(worker.process.pid).returncode == 0
+        assert hazards.pid.submit().result(60) == 2
+    deploy(3)
+    with site.worker(pool, 1, module="release"):
+        assert hazards.pid.submit().result(60) == 3
+
+
+def test_a_django_worker_reloads_its_settings(site: Site) -> None:
+    settings = site.directory / "deployed.py"
+    settings.write_text("from mailer.settings import *")
+    arguments = [*WORKER, "run", "--django", "deployed", "--concurrency", "1"]
+    with Worker(site.directory, arguments, environment(TASKD_URL=site.dev.url)) as worker:
+        settings.write_text("from mailer.settings import *\nINSTALLED_APPS += ['a_missing_app']")
+        result = reload(worker.process.pid)
+        assert result.returncode == 1 and "a_missing_app" in result.stderr, result
+        settings.write_text("from mailer.settings import *\nopen('reloaded', 'w').close()")
+        assert reload(worker.process.pid).returncode == 0
+        assert (site.directory / "reloaded").exists()
+
+
+@both_pools
 def test_reloads_do_not_wait_for_tasks_that_occupy_all_slots(site: Site, pool: str) -> None:
     with site.worker(pool, 1) as worker:
         running = hazards.hold.submit("go")

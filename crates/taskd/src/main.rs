@@ -7,7 +7,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let mut args = std::env::args_os();
-    // Helper processes of the daemon. They have to start quickly, so they skip the command line's parser.
+    // The daemon and its units start these commands. They skip the parser, so that they start quickly.
     match args.nth(1) {
         Some(command) if command == "shim" => return runner::shim::main(args),
         Some(command) if command == "vip-guard" => return vip::guard::main(),

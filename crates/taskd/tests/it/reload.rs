@@ -4,8 +4,10 @@ use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Output};
 
+use certificates::Authority;
 use nix::sys::signal::Signal;
 
+use crate::encryption::{bundle, now_ms};
 use crate::support::Cluster;
 use crate::support::node::taskd;
 
@@ -39,6 +41,27 @@ async fn the_command_fails_unless_the_node_has_applied_its_files() {
     let applied = reload(node.pid());
     assert!(applied.status.success() && applied.stderr.is_empty(), "{applied:?}");
     assert_ne!(fingerprint().await, before);
+}
+
+#[tokio::test]
+async fn the_command_fails_for_an_unusable_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new(now_ms()).unwrap();
+    let certificate = bundle(dir.path(), &ca, "n1");
+    let mut cluster = Cluster::embedded(|config| {
+        config.set_quoted("tls.cert", &certificate);
+        config.set_quoted("tls.peers", "accept");
+    });
+    cluster.node_mut("n1").spawn();
+    cluster.healthy(1).await;
+    let pid = cluster.node("n1").pid();
+
+    fs::write(&certificate, "truncated").unwrap();
+    assert_eq!(reload(pid).status.code(), Some(1));
+    fs::rename(bundle(dir.path(), &ca, "n2"), &certificate).unwrap();
+    assert_eq!(reload(pid).status.code(), Some(1));
+    bundle(dir.path(), &ca, "n1");
+    assert_eq!(reload(pid).status.code(), Some(0));
 }
 
 /// The node of an earlier release runs until it is restarted.

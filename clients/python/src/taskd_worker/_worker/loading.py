@@ -5,8 +5,10 @@ import hashlib
 import importlib
 import importlib.util
 import logging
+import math
 import os
 import sys
+import time
 from typing import Any
 
 from .._app import App
@@ -14,7 +16,7 @@ from .._endpoints import Settings
 from .._log import logger
 from .._outbox import Outbox
 from .._workflow import Workflow
-from . import logs, origin
+from . import bytecode, logs, origin
 
 # The limits of the worker protocol.
 _KINDS_MAX = 1024
@@ -34,6 +36,7 @@ def config_of(args: argparse.Namespace) -> dict[str, Any]:
         "backend": args.backend or "default",
         "log_level": args.log_level.upper(),
         "dev_url": None,
+        "started_at": time.time(),
     }
 
 
@@ -186,6 +189,8 @@ def _kinds(app: App, config: dict[str, Any]) -> list[str]:
 
 
 def _app(config: dict[str, Any], runs_tasks: bool = True) -> App:
+    # A supervisor of release 0.6 that has reloaded this code does not pass the time.
+    bytecode.require_hashes(config.get("started_at", math.inf))
     if config["celery"]:
         return _celery_app(config, runs_tasks)
     return _django_app(config, runs_tasks) if config["django"] else _named_app(config["target"])

@@ -52,7 +52,7 @@ def _watch(loaded: Snapshot, stopped: threading.Event, on_change: Callable[[str]
             changed &= current.keys() & loaded.keys()
         if changed and current == previous:
             for path in changed:
-                # The bytecode records only whole seconds, so it can pass for that of a later edit.
+                # A task's subprocess could mistake timestamp-based bytecode for that of a later edit.
                 with suppress(OSError):
                     os.remove(importlib.util.cache_from_source(os.path.abspath(path)))
             loaded = current
