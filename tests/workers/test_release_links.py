@@ -1,4 +1,4 @@
-"""Reloads a worker after a deployment has switched the symbolic link `current` to another release."""
+"""Reloads a worker after a deployment has switched the symbolic link `current`, or replaced a directory."""
 
 import contextlib
 import shutil
@@ -27,8 +27,7 @@ console.log("loaded RELEASE in", process.cwd(), "with", process.argv[1]);
 """
 
 
-def deploy(root, release):
-    directory = root / "releases" / release
+def install(directory, release):
     directory.mkdir(parents=True)
     (directory / "shop.py").write_text(PYTHON.replace("RELEASE", release))
     (directory / "shop.mjs").write_text(TYPESCRIPT.replace("RELEASE", release))
@@ -36,6 +35,11 @@ def deploy(root, release):
     package = directory / "node_modules/taskd-worker"
     shutil.copytree(NPM_PACKAGE / "dist", package / "dist")
     shutil.copy(NPM_PACKAGE / "package.json", package)
+
+
+def deploy(root, release):
+    directory = root / "releases" / release
+    install(directory, release)
     switch(root, directory)
     return directory
 
@@ -43,6 +47,12 @@ def deploy(root, release):
 def switch(root, directory):
     (root / "next").symlink_to(directory.relative_to(root))
     (root / "next").replace(root / "current")
+
+
+def reload(worker, expected):
+    start = len(worker.output())
+    worker.signal(signal.SIGHUP)
+    worker.until(expected, lambda: expected in worker.output()[start:])
 
 
 @pytest.mark.parametrize("sdk", SDKS)
@@ -65,25 +75,44 @@ def test_a_reload_follows_the_link_to_the_new_release(tmp_path, workflow_node, s
 
     with contextlib.closing(Process(command, root / "worker.log", cwd=current, env=env)) as worker:
 
-        def reload(expected):
-            start = len(worker.output())
-            worker.signal(signal.SIGHUP)
-            worker.until(expected, lambda: expected in worker.output()[start:])
-
         def loaded(directory):
             return f"loaded {directory.name} in {directory} with {directory / runtime}"
 
         worker.until("the connection", lambda: "connected" in worker.output())
         assert loaded(first) in worker.output()
         second = deploy(root, "second")
-        reload(loaded(second))
+        reload(worker, loaded(second))
 
         switch(root, root / "missing")
-        reload("cannot enter the new release")
+        reload(worker, "cannot enter the new release")
 
         third = deploy(root, "third")
         shutil.rmtree(first)
         shutil.rmtree(second)
-        reload(loaded(third))
+        reload(worker, loaded(third))
+        worker.signal(signal.SIGTERM)
+        assert worker.wait() == 0
+
+
+@pytest.mark.parametrize("sdk", SDKS)
+def test_a_reload_enters_a_directory_that_has_been_replaced(tmp_path, workflow_node, sdk):
+    shop = tmp_path.resolve() / "shop"
+    install(shop, "first")
+    env = {"TASKD_URL": workflow_node.url, "PWD": "", "PYTHONPATH": str(CLIENTS / "python/src")}
+    if sdk == "python":
+        command = [shop / ".venv/bin/python", "-m", "taskd_worker", "run", "shop:app"]
+    else:
+        command = ["node", shop / "node_modules/taskd-worker/dist/cli.js", "run", "shop.mjs"]
+
+    with contextlib.closing(Process(command, tmp_path / "worker.log", cwd=shop, env=env)) as worker:
+        worker.until("the connection", lambda: "connected" in worker.output())
+        shop.rename(tmp_path / "previous")
+        reload(worker, "cannot enter the new release")
+        install(shop, "second")
+        reload(worker, f"loaded second in {shop} ")
+
+        shutil.rmtree(shop)
+        install(shop, "third")
+        reload(worker, f"loaded third in {shop} ")
         worker.signal(signal.SIGTERM)
         assert worker.wait() == 0

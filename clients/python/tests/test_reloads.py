@@ -1,6 +1,7 @@
 """The results that a worker reports to `taskd-worker reload` and to its service manager."""
 
 import os
+import py_compile
 import signal
 import socket
 import subprocess
@@ -69,6 +70,19 @@ def test_a_file_with_the_same_size_and_time_is_new_code(site: Site, pool: str, m
     deploy(3)
     with site.worker(pool, 1, module="release"):
         assert hazards.pid.submit().result(60) == 3
+
+
+def test_an_installed_app_starts_with_the_code_on_disk(site: Site) -> None:
+    (packages := site.directory / "site-packages").mkdir()
+    source = packages / "release.py"
+    for version in (1, 2):
+        source.write_text(f"from hazards import app, pid\npid._function = lambda: {version}")
+        os.utime(source, (1, 1))
+        if version == 1:
+            py_compile.compile(str(source), doraise=True)
+    env = environment(TASKD_URL=site.dev.url)
+    with Worker(packages, [*WORKER, "run", "release:app", "--concurrency", "1"], env):
+        assert hazards.pid.submit().result(60) == 2
 
 
 def test_a_django_worker_reloads_its_settings(site: Site) -> None:

@@ -1,4 +1,4 @@
-// Follows a deployment that switches a symbolic link, such as `current`, to another release directory.
+// Follows a deployment that replaces the working directory, or switches a symbolic link such as `current`.
 
 import { existsSync, lstatSync, realpathSync } from "node:fs";
 import { dirname, join, relative, resolve } from "node:path";
@@ -36,11 +36,12 @@ export class Release {
     }
   }
 
-  /** Makes new processes use the directory and the SDK to which the links lead now. */
+  /** Makes new processes use the directory and the SDK to which the original paths lead now. */
   enter(): void {
     try {
       const directory = this.#follow(this.#directory);
       if (directory) process.chdir(directory);
+      else reenter(this.#directory);
       const next = this.#follow(SCRIPTS);
       if (next && existsSync(next)) scripts = next;
     } catch (error) {
@@ -55,6 +56,15 @@ export class Release {
       if (link) return join(realpathSync(link), relative(target, path));
     }
     return undefined;
+  }
+}
+
+function reenter(directory: string): void {
+  try {
+    process.chdir(directory);
+  } catch (error) {
+    // The worker may have inherited a directory that its user cannot enter.
+    if ((error as NodeJS.ErrnoException).code !== "EACCES") throw error;
   }
 }
 

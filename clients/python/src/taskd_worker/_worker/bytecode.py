@@ -31,7 +31,12 @@ def require_hashes(started_at: float) -> None:
             return _read(self, path)
         with suppress(OSError):
             data = _read(self, path)
-            if data.startswith(_CHECKED) or _is_unchanged_library(source, path, started_at):
+            if data.startswith(_CHECKED):
+                return data
+            # Installers keep the bytecode of libraries consistent. It is often read-only, so rejecting it
+            # would slow down each start.
+            module = {"__name__": getattr(self, "name", ""), "__file__": source}
+            if not origin.is_application(module) and _is_unchanged(source, path, started_at):
                 return data
         return _MISMATCH
 
@@ -47,9 +52,6 @@ def _source_of(path: str) -> str | None:
         return None
 
 
-def _is_unchanged_library(source: str, cache: str, started_at: float) -> bool:
-    # Installers keep bytecode consistent. It is often read-only, so rejecting it would slow down each start.
-    if not origin.is_installed(source):
-        return False
+def _is_unchanged(source: str, cache: str, started_at: float) -> bool:
     # In an image or an RPM, all bytecode is older than the unpacked sources.
     return os.stat(source).st_ctime < max(started_at, os.stat(cache).st_mtime)

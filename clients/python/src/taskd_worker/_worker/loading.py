@@ -48,9 +48,7 @@ def load(config: dict[str, Any]) -> App:
             "its module must import the modules that use @app.task"
         )
     reject_green_threads(config)
-    modules = [config["django"] or (config["celery"] or config["target"]).partition(":")[0]]
-    modules += [str(task.__module__) for task in app._tasks.values()]
-    origin.packages.update(module.partition(".")[0] for module in modules)
+    origin.packages.update(str(task.__module__).partition(".")[0] for task in app._tasks.values())
     return app
 
 
@@ -189,6 +187,8 @@ def _kinds(app: App, config: dict[str, Any]) -> list[str]:
 
 
 def _app(config: dict[str, Any], runs_tasks: bool = True) -> App:
+    module = config["django"] or (config["celery"] or config["target"]).partition(":")[0]
+    origin.packages.add(module.partition(".")[0])
     # A supervisor of release 0.6 that has reloaded this code does not pass the time.
     bytecode.require_hashes(config.get("started_at", math.inf))
     if config["celery"]:

@@ -26,11 +26,10 @@ packages: set[str] = set()
 def is_application(namespace: Mapping[str, Any]) -> bool:
     """Returns true if `namespace`, the globals of a module, belongs to the application."""
     package, path = str(namespace.get("__name__")).partition(".")[0], str(namespace.get("__file__"))
-    return package != "taskd_worker" and (package in packages or not is_installed(path))
-
-
-def is_installed(path: str) -> bool:
-    return path.startswith(_STANDARD_LIBRARY) or "/site-packages/" in path or "/dist-packages/" in path
+    is_installed = (
+        path.startswith(_STANDARD_LIBRARY) or "/site-packages/" in path or "/dist-packages/" in path
+    )
+    return package != "taskd_worker" and (package in packages or not is_installed)
 
 
 def is_service(namespace: Mapping[str, Any]) -> bool:

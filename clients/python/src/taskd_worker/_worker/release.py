@@ -1,9 +1,10 @@
-"""Follows a deployment that switches a symbolic link, such as `current`, to another release directory."""
+"""Follows a deployment that replaces the working directory, or switches a symbolic link such as `current`."""
 
 from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 from .logs import log
@@ -32,15 +33,19 @@ class Release:
         self.enter()
 
     def enter(self) -> str | None:
-        """Makes new processes use the directory and the interpreter to which the links lead now.
+        """Makes new processes use the directory and the interpreter to which the original paths lead now.
 
         If either is missing, this changes nothing, and returns the problem.
         """
         try:
-            if executable := self._follow(self._executable):
-                executable.stat()
+            executable = self._follow(self._executable)
+            (executable or self._executable).stat()
             if directory := self._follow(self._directory):
                 os.chdir(directory)
+            else:
+                # The worker may have inherited a directory that its user cannot enter.
+                with suppress(PermissionError):
+                    os.chdir(self._directory)
         except OSError as error:
             problem = f"cannot enter the new release: {error}"
             log.error("%s", problem)
