@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import re
 import runpy
 import shutil
 import threading
@@ -14,6 +15,9 @@ from .sdks import CLIENTS, NPM_PACKAGE, Worker
 
 EXAMPLES = ROOT / "examples/agents"
 MOCK_MODEL = runpy.run_path(str(EXAMPLES / "mock_model.py"))
+# The first import of a framework compiles over a thousand modules, which takes many seconds of CPU time.
+IMPORT_DEADLINE_S = 5 * DEADLINE_S
+CONNECTED = re.compile("connected (to|as) ")
 
 
 class Mock:
@@ -77,11 +81,14 @@ class Example:
         self._mock = mock
 
     def worker(self, url: str, token: str, flags: Sequence[str] = ()) -> Worker:
+        """Returns when the worker has imported its framework and connected."""
         name = f"agent-{next(self._numbers)}"
         env = environment(self._mock) | {"TASKD_URL": url, "TASKD_BEARER": token}
         command = [*self._command, "--name", name, *flags]
         worker = Worker(name, Process(command, self._directory / f"{name}.log", env=env))
-        self._stack.callback(worker.process.close)
+        process = worker.process
+        self._stack.callback(process.close)
+        process.until(f"{name} connects", lambda: CONNECTED.search(process.output()), IMPORT_DEADLINE_S)
         return worker
 
 

@@ -169,7 +169,7 @@ class Process:
             raise RuntimeError(f"exit code {code}:\n{self.output()[-4000:]}")
         return self.output()
 
-    def until(self, what: str, probe: Callable[[], T | None]) -> T:
+    def until(self, what: str, probe: Callable[[], T | None], timeout_s: float = DEADLINE_S) -> T:
         """Polls like `poll`, but fails immediately if the process exits."""
 
         def checked() -> T | None:
@@ -179,7 +179,7 @@ class Process:
                 )
             return probe()
 
-        return poll(f"{what} (see {self.log})", checked)
+        return poll(f"{what} (see {self.log})", checked, timeout_s)
 
     def close(self) -> None:
         self.signal(signal.SIGKILL)

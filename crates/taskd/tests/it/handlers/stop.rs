@@ -159,7 +159,14 @@ async fn a_stop_ends_the_worker_and_the_children_of_a_leader_service() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_node_repeats_no_attempt_that_has_returned() {
     for embedded_leads in [false, true] {
-        let mut cluster = Cluster::prepare(2, |config| config.set("node.slots", "300")).await;
+        let mut cluster = Cluster::prepare(2, |config| {
+            config.set("node.slots", "300");
+            // A node that stops while there is no leader cannot report its results. On a slow machine, this
+            // load would otherwise cost the leader its lease, or outlast the stop.
+            config.set_quoted("coordination.session_timeout", "10s");
+            config.set_quoted("stop.deadline", "20s");
+        })
+        .await;
         let returned = Arc::new(Mutex::new(Vec::new()));
         let count = |returned: Arc<Mutex<Vec<u32>>>, context: Context, Double { value }| async move {
             tokio::time::sleep(Duration::from_millis(u64::from(value % 50))).await;
