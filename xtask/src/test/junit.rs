@@ -10,6 +10,9 @@ use roxmltree::{Document, Node};
 use super::summary::{Outcome, reconcile};
 use crate::workspace::Workspace;
 
+/// The length at which the summary truncates the cause of a failure.
+const CAUSE_CHARS_MAX: usize = 300;
+
 /// A temporary directory for the report of one runner.
 #[derive(Debug)]
 pub(super) struct Report {
@@ -55,9 +58,12 @@ fn parse(xml: &str) -> Result<Vec<Outcome>> {
 
 fn outcome(case: Node<'_, '_>) -> Outcome {
     let child = |tag: &str| case.children().find(|node| node.has_tag_name(tag));
-    if child("failure").or_else(|| child("error")).is_some() {
+    if let Some(failure) = child("failure").or_else(|| child("error")) {
         let name = ["classname", "name"].map(|key| case.attribute(key).unwrap_or_default()).join(" ");
-        return Outcome::Failed { name };
+        // A CI service may retain only the end of the output, which lacks the runner's own report.
+        let cause = failure.attribute("message").and_then(|message| message.lines().next());
+        let cause = cause.map(|line| format!("\n  {line:.CAUSE_CHARS_MAX$}")).unwrap_or_default();
+        return Outcome::Failed { description: name + &cause };
     }
     let declared = child("skipped").map(|node| node.attribute("message").unwrap_or("no reason given"));
     // A running Rust test cannot declare itself skipped, so `harness::skip` prints the reason.
@@ -71,7 +77,8 @@ mod tests {
 
     #[test]
     fn each_test_has_one_outcome() {
-        let failed = Outcome::Failed { name: "file test".into() };
+        let failed = Outcome::Failed { description: "file test".into() };
+        let explained = Outcome::Failed { description: "file test\n  timed out".into() };
         let skipped = Outcome::Skipped { reason: "needs root".into() };
         let printed =
             format!("<system-err>log\n{0}needs root\n{0}again\n</system-err>", harness::SKIP_PREFIX);
@@ -80,6 +87,7 @@ mod tests {
             ("<skipped message='needs root'/>", skipped.clone()),
             (&printed, skipped),
             ("<error/>", failed.clone()),
+            ("<failure message='timed out&#10;details'/>", explained),
             (&format!("{printed}<failure/>"), failed),
         ] {
             let xml =

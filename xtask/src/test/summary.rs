@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Passed,
-    Failed { name: String },
+    Failed { description: String },
     Skipped { reason: String },
 }
 
@@ -36,7 +36,7 @@ impl Summary {
             self.total.add(&outcome);
             match outcome {
                 Outcome::Passed => {}
-                Outcome::Failed { name } => self.failures.push(name),
+                Outcome::Failed { description } => self.failures.push(description),
                 Outcome::Skipped { reason } => *self.skips.entry(reason).or_default() += 1,
             }
         }
@@ -60,7 +60,7 @@ pub(super) fn reconcile(mut outcomes: Vec<Outcome>, runner: Result<()>) -> Vec<O
     if let Err(error) = runner
         && !outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed { .. }))
     {
-        outcomes.push(Outcome::Failed { name: format!("{error:#}") });
+        outcomes.push(Outcome::Failed { description: format!("{error:#}") });
     }
     outcomes
 }
@@ -86,8 +86,8 @@ impl fmt::Display for Summary {
         for (reason, count) in &self.skips {
             writeln!(f, "skipped {count:>3}: {reason}")?;
         }
-        for name in &self.failures {
-            writeln!(f, "FAILED: {name}")?;
+        for description in &self.failures {
+            writeln!(f, "FAILED: {description}")?;
         }
         for (group, counts) in &self.groups {
             writeln!(f, "{group:<16}{counts}")?;
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_failed_runner_counts_once() {
-        for reported in [Outcome::Passed, Outcome::Failed { name: "test".into() }] {
+        for reported in [Outcome::Passed, Outcome::Failed { description: "test".into() }] {
             let mut summary = Summary::default();
             summary.add("Rust", reconcile(vec![reported], Err(anyhow!("killed"))));
             assert_eq!(summary.total.failed, 1);

@@ -26,7 +26,7 @@ pub(super) fn run(workspace: &Workspace) -> Result<Vec<Outcome>> {
 fn outcome(line: &str) -> Option<Outcome> {
     match line.strip_prefix("test ")?.rsplit_once(" ... ")? {
         (_, "ok") => Some(Outcome::Passed),
-        (name, "FAILED") => Some(Outcome::Failed { name: name.to_owned() }),
+        (name, "FAILED") => Some(Outcome::Failed { description: name.to_owned() }),
         _ => None,
     }
 }
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn only_result_lines_count() {
         assert_eq!(outcome("test a.rs - (line 3) - compile ... ok"), Some(Outcome::Passed));
-        assert_eq!(outcome("test a.rs ... FAILED"), Some(Outcome::Failed { name: "a.rs".into() }));
+        assert_eq!(outcome("test a.rs ... FAILED"), Some(Outcome::Failed { description: "a.rs".into() }));
         assert_eq!(outcome("test a.rs ... ignored"), None);
         assert_eq!(outcome("test result: ok. 1 passed; 0 failed"), None);
     }
