@@ -6,7 +6,7 @@ use super::list::{ALONE, BACKGROUND, Suite, suite};
 /// The steps mostly wait, and a compiler of the lowest priority uses the CPU time that they leave.
 #[rustfmt::skip]
 pub(super) const GATE: &[Suite] = &[
-    suite("gate-builds", 8, BACKGROUND, Own, "check public-api product peers example",
+    suite("gate-builds", 20, BACKGROUND, Own, "check public-api product peers example",
         "The public API, the builds with other features than the tests, and clippy and the unit tests of \
          `examples/axum-service`"),
     suite("gate-ordinary", 3, 100, Own, "faults --dev --parts ordinary --sample",
