@@ -1,8 +1,10 @@
 """Reloads a worker after a deployment has switched the symbolic link `current`, or replaced a directory."""
 
 import contextlib
+import os
 import shutil
 import signal
+import sys
 import venv
 
 import pytest
@@ -24,6 +26,15 @@ import { App } from "taskd-worker";
 export const app = new App("links");
 app.task("nothing", () => {});
 console.log("loaded RELEASE in", process.cwd(), "with", process.argv[1]);
+"""
+PYTHON_WAIT = """
+import time
+while not os.path.exists(GATE):
+    time.sleep(0.05)
+"""
+TYPESCRIPT_WAIT = """
+import { existsSync } from "node:fs";
+while (!existsSync(GATE)) await new Promise((resolve) => setTimeout(resolve, 50));
 """
 
 
@@ -116,3 +127,46 @@ def test_a_reload_enters_a_directory_that_has_been_replaced(tmp_path, workflow_n
         reload(worker, f"loaded third in {shop} ")
         worker.signal(signal.SIGTERM)
         assert worker.wait() == 0
+
+
+def start_in(shop, node, sdk, prefix=()):
+    """Starts a worker whose SDK is not part of the release."""
+    env = {"TASKD_URL": node.url, "PWD": "", "PYTHONPATH": str(CLIENTS / "python/src")}
+    if sdk == "python":
+        command = [sys.executable, "-m", "taskd_worker", "run", "shop:app"]
+    else:
+        command = ["node", NPM_PACKAGE / "dist/cli.js", "run", "shop.mjs"]
+    return contextlib.closing(Process([*prefix, *command], shop.with_name("worker.log"), cwd=shop, env=env))
+
+
+@pytest.mark.parametrize("sdk", SDKS)
+def test_a_reload_fails_if_the_new_directory_is_inaccessible(tmp_path, workflow_node, sdk):
+    shop = tmp_path.resolve() / "shop"
+    install(shop, "first")
+    prefix = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
+    with start_in(shop, workflow_node, sdk, prefix) as worker:
+        worker.until("the connection", lambda: "connected" in worker.output())
+        start = len(worker.output())
+        shop.rename(tmp_path / "previous")
+        shop.mkdir(mode=0)
+        reload(worker, "cannot enter the new release")
+        # A process that the failed reload had started would load the app before this one.
+        shop.rmdir()
+        install(shop, "second")
+        reload(worker, "loaded second")
+        assert "loaded first" not in worker.output()[start:]
+
+
+@pytest.mark.parametrize("sdk", SDKS)
+def test_a_reload_during_the_first_load_takes_effect(tmp_path, workflow_node, sdk):
+    shop, gate = tmp_path.resolve() / "shop", tmp_path / "gate"
+    install(shop, "first")
+    for name, wait in {"shop.py": PYTHON_WAIT, "shop.mjs": TYPESCRIPT_WAIT}.items():
+        (shop / name).write_text((shop / name).read_text() + wait.replace("GATE", repr(str(gate))))
+    with start_in(shop, workflow_node, sdk) as worker:
+        worker.until("the first load", lambda: "loaded first" in worker.output())
+        shop.rename(tmp_path / "previous")
+        install(shop, "second")
+        worker.signal(signal.SIGHUP)
+        gate.touch()
+        worker.until("the second load", lambda: "loaded second" in worker.output())

@@ -36,16 +36,19 @@ export class Release {
     }
   }
 
-  /** Makes new processes use the directory and the SDK to which the original paths lead now. */
-  enter(): void {
+  /**
+   * Makes new processes use the directory and the SDK to which the original paths lead now. Returns false if the
+   * directory is missing or inaccessible.
+   */
+  enter(): boolean {
     try {
-      const directory = this.#follow(this.#directory);
-      if (directory) process.chdir(directory);
-      else reenter(this.#directory);
+      changeDirectory(this.#follow(this.#directory) ?? this.#directory);
       const next = this.#follow(SCRIPTS);
       if (next && existsSync(next)) scripts = next;
+      return true;
     } catch (error) {
       log("error", `cannot enter the new release: ${messageOf(error)}`);
+      return false;
     }
   }
 
@@ -59,12 +62,21 @@ export class Release {
   }
 }
 
-function reenter(directory: string): void {
+function changeDirectory(directory: string): void {
   try {
     process.chdir(directory);
   } catch (error) {
     // The worker may have inherited a directory that its user cannot enter.
-    if ((error as NodeJS.ErrnoException).code !== "EACCES") throw error;
+    if ((error as NodeJS.ErrnoException).code !== "EACCES" || workingDirectory() !== directory) throw error;
+  }
+}
+
+/** Returns nothing if the directory has been deleted. `process.cwd` would return a cached path. */
+function workingDirectory(): string | undefined {
+  try {
+    return realpathSync.native(".");
+  } catch {
+    return undefined;
   }
 }
 

@@ -14,6 +14,7 @@ import { Pool } from "./pool.js";
 import type { PoolOptions } from "./processes.js";
 import { superviseRelay } from "./relaying.js";
 import { Release } from "./release.js";
+import { Reloads } from "./reloads.js";
 import { type Identity, Session } from "./session.js";
 import { Sources } from "./sources.js";
 
@@ -47,7 +48,10 @@ export async function supervise(options: WorkerOptions, signals: Signals): Promi
   // A file that changes while the app is loading must cause a reload.
   const sources = options.devUrl ? await Sources.read() : undefined;
   const release = new Release(options.target, options.execArgv);
-  signals.reloads.addEventListener("reload", () => release.enter());
+  const reloads = new Reloads();
+  signals.reloads.addEventListener("reload", () => {
+    if (release.enter()) reloads.request();
+  });
   const pool = new Pool(options);
   // Shutdown hooks can use the time that the tasks have left of the shutdown timeout.
   const overdue = new AbortController();
@@ -59,7 +63,8 @@ export async function supervise(options: WorkerOptions, signals: Signals): Promi
   try {
     const drained = new Promise<undefined>((resolve) => onAbort(signals.drain, () => resolve(undefined)));
     const description = await Promise.race([pool.start(), drained]);
-    if (description) await serve(pool, description, options, { ...signals, hurry: overdue.signal }, sources);
+    const requests = { drain: signals.drain, hurry: overdue.signal, reloads };
+    if (description) await serve(pool, description, options, requests, sources);
   } finally {
     onAbort(overdue.signal, () => void pool.close(options.killGraceMs));
     await pool.close(options.shutdownTimeoutMs + options.killGraceMs);
@@ -71,7 +76,7 @@ async function serve(
   pool: Pool,
   description: Description,
   options: WorkerOptions,
-  signals: Signals,
+  signals: Omit<Signals, "reloads"> & { reloads: Reloads },
   sources: Sources | undefined,
 ): Promise<void> {
   const { name, labels, processes, concurrency, killGraceMs } = options;
@@ -158,7 +163,7 @@ async function serve(
     replaceRelay(next);
     applyAgain(next);
   };
-  signals.reloads.addEventListener("reload", () => pool.reload(onReloaded));
+  signals.reloads.handle(() => pool.reload(onReloaded));
   const finished = new AbortController();
   const watched = sources?.watch(finished.signal, (file) => {
     if (signals.drain.aborted) return;

@@ -35,17 +35,12 @@ class Release:
     def enter(self) -> str | None:
         """Makes new processes use the directory and the interpreter to which the original paths lead now.
 
-        If either is missing, this changes nothing, and returns the problem.
+        If either is missing or inaccessible, this changes nothing, and returns the problem.
         """
         try:
             executable = self._follow(self._executable)
             (executable or self._executable).stat()
-            if directory := self._follow(self._directory):
-                os.chdir(directory)
-            else:
-                # The worker may have inherited a directory that its user cannot enter.
-                with suppress(PermissionError):
-                    os.chdir(self._directory)
+            _change_directory(self._follow(self._directory) or self._directory)
         except OSError as error:
             problem = f"cannot enter the new release: {error}"
             log.error("%s", problem)
@@ -60,3 +55,14 @@ class Release:
             if link := self._links.get(target):
                 return Path(os.path.realpath(link)) / path.relative_to(target)
         return None
+
+
+def _change_directory(path: Path) -> None:
+    try:
+        os.chdir(path)
+    except PermissionError:
+        # The worker may have inherited a directory that its user cannot enter.
+        with suppress(FileNotFoundError):
+            if Path.cwd() == path:
+                return
+        raise
