@@ -10,8 +10,9 @@ use roxmltree::{Document, Node};
 use super::summary::{Outcome, reconcile};
 use crate::workspace::Workspace;
 
-/// The length at which the summary truncates the cause of a failure.
-const CAUSE_CHARS_MAX: usize = 300;
+/// The size to which the summary truncates the cause of a failure.
+const CAUSE_LINES: usize = 4;
+const CAUSE_COLUMNS: usize = 300;
 
 /// A temporary directory for the report of one runner.
 #[derive(Debug)]
@@ -61,14 +62,19 @@ fn outcome(case: Node<'_, '_>) -> Outcome {
     if let Some(failure) = child("failure").or_else(|| child("error")) {
         let name = ["classname", "name"].map(|key| case.attribute(key).unwrap_or_default()).join(" ");
         // A CI service may retain only the end of the output, which lacks the runner's own report.
-        let cause = failure.attribute("message").and_then(|message| message.lines().next());
-        let cause = cause.map(|line| format!("\n  {line:.CAUSE_CHARS_MAX$}")).unwrap_or_default();
-        return Outcome::Failed { description: name + &cause };
+        let description = cause(failure).fold(name, |text, line| format!("{text}\n  {line:.CAUSE_COLUMNS$}"));
+        return Outcome::Failed { description };
     }
     let declared = child("skipped").map(|node| node.attribute("message").unwrap_or("no reason given"));
     // A running Rust test cannot declare itself skipped, so `harness::skip` prints the reason.
     let printed = || child("system-err")?.text()?.split_once(harness::SKIP_PREFIX)?.1.lines().next();
     declared.or_else(printed).map_or(Outcome::Passed, |reason| Outcome::Skipped { reason: reason.to_owned() })
+}
+
+/// Returns the first lines of a failure's message. nextest continues the message in the element's text.
+fn cause<'a>(failure: Node<'a, '_>) -> impl Iterator<Item = &'a str> {
+    let message = failure.attribute("message").unwrap_or_default();
+    failure.text().filter(|text| text.starts_with(message)).unwrap_or(message).lines().take(CAUSE_LINES)
 }
 
 #[cfg(test)]
@@ -78,7 +84,7 @@ mod tests {
     #[test]
     fn each_test_has_one_outcome() {
         let failed = Outcome::Failed { description: "file test".into() };
-        let explained = Outcome::Failed { description: "file test\n  timed out".into() };
+        let explained = Outcome::Failed { description: "file test\n  failed\n  why".into() };
         let skipped = Outcome::Skipped { reason: "needs root".into() };
         let printed =
             format!("<system-err>log\n{0}needs root\n{0}again\n</system-err>", harness::SKIP_PREFIX);
@@ -87,7 +93,8 @@ mod tests {
             ("<skipped message='needs root'/>", skipped.clone()),
             (&printed, skipped),
             ("<error/>", failed.clone()),
-            ("<failure message='timed out&#10;details'/>", explained),
+            ("<failure message='failed&#10;why'>traceback</failure>", explained.clone()),
+            ("<failure message='failed'>failed\nwhy</failure>", explained),
             (&format!("{printed}<failure/>"), failed),
         ] {
             let xml =
