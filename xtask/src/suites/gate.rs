@@ -19,6 +19,6 @@ pub(super) const GATE: &[Suite] = &[
         "Six random network and node faults"),
     suite("gate-page", 2, 100, Own, "acceptance page --smoke",
         "Smoke test of the web UI and the chat example in Chromium"),
-    suite("gate-tests", 15, ALONE, Own, "test --all --skip-short --sample",
+    suite("gate-tests", 19, ALONE, Own, "test --all --skip-short --sample",
         "The tests that are neither short nor long"),
 ];

@@ -35,8 +35,8 @@ const EARLY_SUITES_MAX: usize = 2;
 /// Gives a suite that runs beside the Rust tests half of their weight in the scheduler.
 const EARLY_NICENESS: i32 = 3;
 
-/// The time limit for a suite. The longest takes about seven minutes on two slow cores.
-const SUITE_WITHIN: Duration = Duration::from_secs(900);
+/// The time limit for a suite. One can take over 15 minutes on two slow cores beside the Rust tests.
+const SUITE_WITHIN: Duration = Duration::from_secs(1800);
 
 /// Stops a suite whose shared node or worker has failed, and prints the stacks of a test that hangs.
 const PYTEST_OPTIONS: &str = "--maxfail 3 -o faulthandler_timeout=400";
