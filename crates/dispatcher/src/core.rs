@@ -111,11 +111,13 @@ impl Core {
         self.schedules.is_due() || self.has_follow_ups(now)
     }
 
-    /// Returns true if hooks are due, or runs or backfills can continue, so that another turn should follow immediately.
+    /// Returns true if hooks are due, or runs or schedules can continue, so that another turn should follow
+    /// immediately.
     pub(crate) fn has_follow_ups(&self, now: Now) -> bool {
         self.hooks.is_due(&self.engine)
             || self.runs.is_due(&self.engine, now)
             || self.schedules.has_due_backfills()
+            || self.schedules.is_behind()
     }
 
     /// Lets the controllers create tasks, whose size is subtracted from `room`. Call this only within the leader's lease.

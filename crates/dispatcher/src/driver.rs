@@ -11,6 +11,7 @@ mod output;
 mod progress;
 mod purging;
 mod restore;
+mod submitting;
 mod webhooks;
 mod workers;
 
@@ -43,6 +44,7 @@ use self::commits::{Group, Release, first};
 use self::events::Submissions;
 use self::progress::Progress;
 use self::purging::Purging;
+use self::submitting::Submitting;
 use self::workers::Syncs;
 use crate::changes::Journal;
 use crate::clients::{Clients, QueryFailure};
@@ -153,8 +155,11 @@ pub(crate) struct Driver {
     watchers: Watchers<Watching>,
     pub(crate) tracker: live_output::Tracker,
     syncs: Syncs,
+    /// The first worker that was due but got no response in the previous turn.
+    next_worker: Option<NodeId>,
     postponed: Batch<(Box<WorkerSync>, SyncReply)>,
     bulks: Bulks,
+    submitting: VecDeque<Submitting>,
     pub(crate) journal: Journal<Reply<Result<Changes, ApiError>>>,
     failures: FailureLog,
     /// The limit because of which ZooKeeper currently rejects writes, if any. Meanwhile, changes are rejected and reads return
@@ -202,8 +207,10 @@ impl Driver {
             bodies_named: 0,
             watchers: Watchers::default(),
             syncs: Syncs::new(),
+            next_worker: None,
             postponed: Batch::new(),
             bulks: Bulks::default(),
+            submitting: VecDeque::new(),
             journal,
             failures: FailureLog::default(),
             write_limit: None,
@@ -343,7 +350,12 @@ impl Driver {
         let now = self.now();
         let has_outcomes = reported.iter().any(|event| event.class == Class::Outcomes);
         // Like a tick, the purge precedes the events, so that it sees no task that they finish.
-        if has_outcomes && !self.broken && self.parts.lease.holds() && self.purging.report() {
+        if has_outcomes
+            && !self.broken
+            && self.parts.lease.holds()
+            && self.purging.report()
+            && self.may_purge()
+        {
             self.purged_ms = now.wall_ms;
             self.core.purge(now);
         }
@@ -378,15 +390,16 @@ impl Driver {
         let effective = self.parts.lease.holds();
         let decides = effective && !self.parts.drain.is_cancelled();
         if self.parts.drain.is_cancelled() {
-            self.abort_bulks("the leader is shutting down");
+            self.abort_requests("the leader is shutting down");
         } else if self.write_limit.is_some() {
-            self.abort_bulks("ZooKeeper is rejecting writes");
+            self.abort_requests("ZooKeeper is rejecting writes");
         }
         if decides && self.unwritten.is_empty() {
+            self.behind = self.advance_submissions(now);
             if self.core.controllers_are_due(now) {
                 self.with_room(|core, room| core.run_controllers(now, room));
             }
-            self.behind = self.advance_bulk(now);
+            self.behind |= self.advance_bulk(now);
             self.behind |= self.core.dispatch(now);
             let timer = self.core.engine.start_conditions().next_rate_timer();
             let left = timer.map(|at| at.since(now.at)).filter(|left| *left < TICK);
@@ -402,6 +415,12 @@ impl Driver {
         // Tasks may just have finished, so that their hooks are due or their runs can continue.
         self.behind |= decides && self.unwritten.is_empty() && self.core.has_follow_ups(now);
         self.publish_feed(now);
+    }
+
+    /// Aborts the requests that take several turns. `why` begins their error messages.
+    fn abort_requests(&mut self, why: &str) {
+        self.abort_bulks(why);
+        self.abort_submissions(why);
     }
 
     fn tick(&mut self) {
@@ -422,7 +441,7 @@ impl Driver {
                 self.measured_ms = now.wall_ms;
                 self.core.engine.measure(self.parts.log.status(), self.parts.log.reserve());
             }
-            let purges = self.purging.tick();
+            let purges = self.purging.tick() && self.may_purge();
             if purges {
                 self.purged_ms = now.wall_ms;
             }
@@ -450,10 +469,10 @@ impl Driver {
             }
         };
         match done {
-            Done::Bodies(tasks, _room, result, reply) => {
+            Done::Bodies(tasks, room, result, reply) => {
                 self.body_batches -= 1;
                 if result.is_ok() && !self.broken && !self.parts.drain.is_cancelled() {
-                    return self.accept(now, tasks, reply);
+                    return self.accept(now, tasks, room, reply);
                 }
                 let full = matches!(result, Err(BodyFailure::Full));
                 self.parts
@@ -537,7 +556,7 @@ impl Driver {
     async fn finish(mut self) {
         self.dismiss_followers();
         self.dismiss_workers();
-        self.abort_bulks("the leader is shutting down");
+        self.abort_requests("the leader is shutting down");
         for line in [&mut self.parts.reports, &mut self.parts.events] {
             line.close();
             while let Ok(event) = line.try_recv() {

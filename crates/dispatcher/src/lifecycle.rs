@@ -23,6 +23,9 @@ use crate::driver::{Driver, EVENTS_MAX, Parts};
 use crate::handle::{Handle, SUBMISSIONS_KIB_MAX};
 use crate::storage::{Authority, Opened, Storage};
 
+/// Time after which a stage of a turn leaves its remaining work to the next turn.
+const TIME_SLICE: Duration = Duration::from_millis(50);
+
 /// Time for which a new leader waits for the members' inventories. Later responses are handled after it has begun to serve.
 const SURVEY: Duration = Duration::from_millis(500);
 
@@ -136,6 +139,7 @@ async fn begin(
     if config.failpoints.injects(Bug::RestartFence) {
         prune_revocations(&mut db);
     }
+    db.report_to(config.stalls.loop_progress());
     db.granted(config.fence_after);
     if db.is_dirty() {
         // No heartbeat may be acknowledged before the log contains the longest right to run.
@@ -170,6 +174,7 @@ async fn begin(
         absent,
         guards_reboots: config.guards_reboots,
         verified_clock: config.verified_clock.clone(),
+        time_slices: lifecycle::TimeSlices::new(Arc::clone(&config.clock), TIME_SLICE),
         failpoints: config.failpoints.clone(),
     };
     let now = Now { at: config.clock.now(), wall_ms: config.clock.wall().0 };

@@ -4,6 +4,7 @@ mod branches;
 mod cleanups;
 mod error;
 mod nodes;
+mod parsed_results;
 mod resume;
 mod rollbacks;
 pub(crate) mod tasks;
@@ -11,6 +12,7 @@ pub(crate) mod tasks;
 mod tests;
 mod values;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::job::{Job, JobStep, StepOutline, StepState};
@@ -21,6 +23,7 @@ pub(crate) use self::cleanups::survives_reboot;
 pub use self::error::{InputError, StepError, UnusableResult};
 pub(crate) use self::nodes::is_bound;
 pub use self::nodes::{result_by_node, with_skipped_nodes};
+use self::parsed_results::ParsedResults;
 pub use self::values::{Input, Results};
 
 /// The name of the only step of a task that runs on all nodes.
@@ -53,6 +56,7 @@ pub struct Run {
     rolls_back: bool,
     /// The node on which the [bound](Self::is_bound) steps run.
     node: Option<NodeId>,
+    parsed: RefCell<ParsedResults>,
 }
 
 /// The steps that a run may still start.
@@ -196,6 +200,7 @@ impl Run {
             mode: Mode::Normal,
             rolls_back: false,
             node: None,
+            parsed: RefCell::default(),
         }
     }
 

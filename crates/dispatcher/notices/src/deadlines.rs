@@ -160,7 +160,10 @@ pub(crate) fn due_ms(task: &Task) -> Option<u64> {
 /// Returns the duration after which a task or a started run is overlong, in milliseconds.
 fn warn_after_ms(engine: &Engine, task: &Task) -> Option<u64> {
     let of_job = || {
-        task.run.as_ref()?.started_ms.and_then(|_| Definition::of(engine.db(), task.id())?.job.warn_after_ms)
+        task.run
+            .as_ref()?
+            .started_ms
+            .and_then(|_| Definition::without_steps(engine.db(), task.id())?.job.warn_after_ms)
     };
     task.spec.rules().warn_after_ms.or_else(of_job)
 }

@@ -77,6 +77,8 @@ pub struct Runs {
     due: BTreeSet<Position>,
     /// Runs that are advanced again at the next scan.
     postponed: BTreeSet<Position>,
+    /// The last run that was due after the previous scan, until a turn has reached it.
+    pass_end: Option<Position>,
     /// Finished step tasks whose outcomes have not been applied to their runs.
     ended: Vec<TaskId>,
     /// Queued runs, by the key of the lock that they wait for.

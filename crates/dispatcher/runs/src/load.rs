@@ -102,6 +102,7 @@ pub(crate) fn restore<'a>(
             from = 0;
         }
     }
+    run.forget_results();
     run
 }
 

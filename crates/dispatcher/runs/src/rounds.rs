@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use lifecycle::TimeSlice;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now};
@@ -14,8 +15,8 @@ use crate::resume::next_record;
 use crate::visits::Visits;
 use crate::{Active, Position, Runs, workflows, workspaces};
 
-/// Maximum number of tasks that all runs together create, and of runs that are advanced, in one turn. It bounds the delay of
-/// other requests.
+/// Maximum number of tasks that all runs together create, and of runs that are advanced, in one turn. As many
+/// more runs can take the locks that they have waited for.
 const WORK_MAX: usize = 1_000;
 
 /// Interval between checks of absent nodes, of boots, and of runs that could not create a task.
@@ -81,8 +82,13 @@ impl Runs {
     pub fn scan(&mut self, engine: &mut Control<'_>, now: Now) -> Option<Vec<(NodeId, Health)>> {
         (self.next_scan <= now.at).then(|| {
             self.next_scan = now.at + SCAN_PAUSE;
-            self.due.append(&mut self.postponed);
-            self.due.extend(self.workflows.waiting());
+            // On a slow leader, the oldest runs would otherwise be due again before the newer ones had a
+            // turn.
+            if self.pass_end.is_none() {
+                self.due.append(&mut self.postponed);
+                self.due.extend(self.workflows.waiting());
+                self.pass_end = self.due.last().copied();
+            }
             self.retain_leftovers(engine);
             self.review_setups(engine, now);
             self.scan_nodes(engine, now)
@@ -98,12 +104,14 @@ impl Runs {
         }
         self.observe(engine);
         self.apply_outcomes(engine, now);
+        let mut starts = engine.settings().time_slices.start(WORK_MAX);
         for key in std::mem::take(&mut self.released) {
-            self.start_parked(engine, now, &key);
+            self.start_parked(engine, now, &key, &mut starts);
             self.observe(engine);
         }
-        let (mut work, mut last) = (WORK_MAX, None);
-        while work > 0
+        let mut work = engine.settings().time_slices.start(WORK_MAX);
+        let mut last = None;
+        while !work.is_over()
             && let Some(position) = self.next_due_run(last)
         {
             last = Some(position);
@@ -111,7 +119,6 @@ impl Runs {
             let is_new_workflow = engine.db().get(id).is_some_and(|task| workflows::is_new(engine, task));
             if is_new_workflow || !engine.db().is_unwritten(id) {
                 self.due.remove(&position);
-                work -= 1;
                 match engine.db().state_of(id) {
                     Some(TaskState::Queued) => _ = self.try_start(engine, now, position),
                     _ if self.workflows.is_active(id) => {
@@ -127,8 +134,10 @@ impl Runs {
                 }
                 // A finished run releases locks, which later runs must not take from those that have waited.
                 self.observe(engine);
+                work.spend(1);
             }
         }
+        self.pass_end.take_if(|end| !work.is_over() || last >= Some(*end));
     }
 
     fn next_due_run(&self, after: Option<Position>) -> Option<Position> {
@@ -137,20 +146,24 @@ impl Runs {
     }
 
     /// Starts the runs that wait for a lock, in the order of the queue, until one has to wait for it again.
-    fn start_parked(&mut self, engine: &mut Control<'_>, now: Now, key: &str) {
+    fn start_parked(&mut self, engine: &mut Control<'_>, now: Now, key: &str, slice: &mut TimeSlice) {
         let overtakes_max = engine.settings().priority_overtakes_max;
-        for _ in 0..WORK_MAX {
+        // Each lock gets one start, so that a busy one cannot starve the others.
+        let mut is_first = true;
+        while std::mem::take(&mut is_first) || !slice.is_over() {
             let Some((place, position)) = self.parked.get_mut(key).and_then(|it| it.pop(overtakes_max))
             else {
                 return drop(self.parked.remove(key));
             };
             // A cancelled run keeps its entry, and must not use up the turn of its priority.
             if engine.db().state_of(position.1) != Some(TaskState::Queued) {
+                slice.spend(1);
                 continue;
             }
             if self.try_start(engine, now, position).is_some_and(|awaited| awaited == key) {
                 return;
             }
+            slice.spend(1);
             if engine.db().state_of(position.1) == Some(TaskState::Running)
                 && let Some(waiting) = self.parked.get_mut(key)
             {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jobs::{Run, StepId};
+use lifecycle::TimeSlice;
 use placement::BackfillUsage;
 use proto::TaskId;
 use proto::job::ITEMS_MAX;
@@ -96,14 +97,14 @@ impl Runs {
         }
     }
 
-    /// Creates the tasks that an active run can start, up to `work` of them, or finishes the run.
+    /// Creates the tasks that an active run can start, until `work` is over, or finishes the run.
     pub(crate) fn advance_run(
         &mut self,
         engine: &mut Control<'_>,
         now: Now,
         position: Position,
         room: &mut u64,
-        work: &mut usize,
+        work: &mut TimeSlice,
     ) {
         let id = position.1;
         // A stop must be in the log before a cleanup is.
@@ -136,6 +137,7 @@ impl Runs {
         for (it, record) in active.nodes.iter_mut().zip(&parts).filter(|(it, part)| it.has_begun(part)) {
             let parent = Parent { id, spec: &spec, record, visits: &active.visits };
             obstacle = self.create_steps(engine, now, &parent, &mut it.run, room, work).err().or(obstacle);
+            it.run.forget_results();
         }
         continue_on_drained_nodes(engine, now, &active);
         let is_idle = active.is_idle();
@@ -167,7 +169,8 @@ impl Runs {
         }
         if active.obstacle.is_some() {
             self.postponed.insert(position);
-        } else if *work == 0 {
+        }
+        if work.is_over() {
             self.due.insert(position);
         }
         self.keep_active(engine, id, active);
@@ -187,11 +190,11 @@ impl Runs {
         parent: &Parent<'_>,
         run: &mut Run,
         room: &mut u64,
-        work: &mut usize,
+        work: &mut TimeSlice,
     ) -> Result<(), Obstacle> {
         // Once a step has been rejected, only cleanups are created, because they must not wait for room.
         let (mut from, mut awaited, mut rejected) = (0, None, None);
-        while *work > 0 && run.open().len() < OPEN_MAX {
+        while !work.is_over() && run.open().len() < OPEN_MAX {
             let own = (parent.id, parent.spec);
             let (step, index, problem) = if let Some((step, index)) = run.next_start(rejected.is_some()) {
                 // The inputs are the same for all tasks of a step.
@@ -206,6 +209,7 @@ impl Runs {
             } else if let Some(step) = run.next_ready(from) {
                 if run.is_cleanup(step) || !run.may_start(step) {
                     prepare_stored(engine, run, step, None);
+                    work.spend(0);
                     from = 0;
                     continue;
                 }
@@ -236,7 +240,10 @@ impl Runs {
                     }
                 };
                 from = 0;
-                let Err(problem) = prepared else { continue };
+                let Err(problem) = prepared else {
+                    work.spend(0);
+                    continue;
+                };
                 (step, None, Some(problem))
             } else {
                 break;
@@ -265,11 +272,11 @@ impl Runs {
                     }
                 }
             }
-            *work -= 1;
             let waived = (parent.record.waives_cleanup && run.is_cleanup(step))
                 .then(|| (TaskState::Succeeded, WAIVED.to_owned()));
             let end = waived.or(problem.map(|problem| (TaskState::Failed, problem)));
             self.create_step(engine, now, run, (step, index), spec, end);
+            work.spend(1);
         }
         rejected.or(awaited.map(Obstacle::Other)).map_or(Ok(()), Err)
     }

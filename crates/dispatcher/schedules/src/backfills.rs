@@ -127,10 +127,15 @@ impl Schedules {
         let mut keys: Vec<u128> = written.copied().collect();
         // Backfills that cannot create a run must not use up the turns of the others.
         keys.sort_by_key(|key| self.backfills.postponed.contains_key(key));
-        for key in keys.into_iter().take(BACKFILLS_PER_TURN) {
+        let mut slice = engine.settings().time_slices.start(BACKFILLS_PER_TURN);
+        for key in keys {
+            if slice.is_over() {
+                return;
+            }
             self.backfills.due.remove(&key);
             self.backfills.postponed.remove(&key);
             self.advance_backfill(engine, now, key, room);
+            slice.spend(1);
         }
     }
 

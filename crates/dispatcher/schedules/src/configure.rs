@@ -15,17 +15,19 @@ use crate::Schedules;
 use crate::commands::check_schedule_level;
 
 impl Schedules {
-    /// Removes the schedules that were created from the configuration and are no longer in it.
+    /// Removes up to `max` schedules that were created from the configuration and are no longer in it.
+    /// Returns true if none is left.
     pub fn remove_schedules_except(
         &mut self,
         engine: &mut Control<'_>,
         planned: &BTreeMap<ScheduleName, PlannedSchedule>,
-    ) {
+        max: usize,
+    ) -> bool {
         let all = engine.db().schedules_after(None);
         let gone = all.filter(|schedule| schedule.configured && !planned.contains_key(schedule.name()));
-        for key in gone.map(Schedule::key).collect::<Vec<_>>() {
-            self.remove_schedule(engine, key);
-        }
+        let keys: Vec<_> = gone.map(Schedule::key).collect();
+        keys.iter().take(max).for_each(|key| self.remove_schedule(engine, *key));
+        keys.len() <= max
     }
 
     /// Adds or updates a schedule of the configuration. A schedule that already matches is left unchanged, including its owner.

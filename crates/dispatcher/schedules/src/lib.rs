@@ -61,6 +61,8 @@ pub struct Schedules {
     loaded: BTreeMap<u128, Loaded>,
     /// Schedules that are due, so that a task may have to be created.
     due: BTreeSet<u128>,
+    /// The due schedule with which the next turn continues, if the previous one did not reach all of them.
+    next_due: Option<u128>,
     /// Reasons why schedules create no tasks, by the key of their record.
     errors: BTreeMap<u128, TickError>,
     /// The next time at which each schedule is due.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use cron::Ticks;
+use lifecycle::{TimeSlice, TimeSlices};
 use placement::BackfillUsage;
 use proto::TaskId;
 use proto::notify::Event;
@@ -38,20 +39,18 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 /// The remaining work that schedules may do in one turn. It bounds the delay of other requests.
 #[derive(Debug)]
 struct Budget {
-    tasks: usize,
+    tasks: TimeSlice,
     checks: usize,
     backfills: BackfillUsage,
 }
 
-impl Default for Budget {
-    fn default() -> Self {
-        Self { tasks: TASKS_MAX, checks: CHECKS_MAX, backfills: BackfillUsage::default() }
-    }
-}
-
 impl Budget {
+    fn new(slices: &TimeSlices) -> Self {
+        Self { tasks: slices.start(TASKS_MAX), checks: CHECKS_MAX, backfills: BackfillUsage::default() }
+    }
+
     const fn is_spent(&self) -> bool {
-        self.tasks == 0 || self.checks == 0
+        self.tasks.is_over() || self.checks == 0
     }
 }
 
@@ -92,11 +91,16 @@ impl Schedules {
     /// Creates the tasks of all schedules that are due. Call this only while this node is certainly the leader. `room` is the
     /// number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
     pub fn advance(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
-        let mut budget = Budget::default();
+        let mut budget = Budget::new(&engine.settings().time_slices);
         let mut again = Vec::new();
-        while !budget.is_spent()
-            && let Some(key) = self.due.pop_first()
-        {
+        let mut from = self.next_due.take().unwrap_or(0);
+        while let Some(key) = self.due.range(from..).next().or(self.due.first()).copied() {
+            if budget.is_spent() {
+                self.next_due = Some(key);
+                break;
+            }
+            self.due.remove(&key);
+            from = key;
             self.review_declaration(engine, now, key, room);
             self.skip_while_staged(engine, now, key, room);
             if self.withhold_ticks(engine, now, key, room) {
@@ -115,6 +119,11 @@ impl Schedules {
         self.advance_backfills(engine, now, room);
     }
 
+    /// Returns true if the previous turn did not reach all due schedules.
+    pub fn is_behind(&self) -> bool {
+        self.next_due.is_some() && !self.due.is_empty()
+    }
+
     /// Returns true if a schedule whose tasks have this kind is waiting for room to create one.
     pub(crate) fn has_stuck_tick(&self, engine: &Engine, kind: &str) -> bool {
         let stuck = self.errors.iter().filter(|(_, error)| matches!(error, TickError::NoRoom));
@@ -126,7 +135,8 @@ impl Schedules {
     /// Creates the tasks of a schedule that are due, because the schedule is about to be changed.
     pub(crate) fn flush_ticks(&mut self, engine: &mut Control<'_>, now: Now, key: u128, room: &mut u64) {
         if engine.db().schedule_at(key).is_some_and(|schedule| !schedule.paused) {
-            self.decide(engine, now, key, now.wall_ms, room, &mut Budget::default());
+            // The remaining ticks would be lost, so there is no time limit.
+            self.decide(engine, now, key, now.wall_ms, room, &mut Budget::new(&TimeSlices::default()));
         }
     }
 
@@ -307,8 +317,8 @@ fn create_for_tick(
         if !admit_tick(engine, room, &spec, &mut budget.backfills) {
             return None;
         }
-        budget.tasks = budget.tasks.saturating_sub(1);
         engine.create(now, id, spec);
+        budget.tasks.spend(1);
     }
     if let Some(run) = running.filter(|run| engine.db().get(*run).is_some_and(|run| !run.state().is_final()))
     {

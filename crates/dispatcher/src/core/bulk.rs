@@ -24,7 +24,7 @@ use super::Core;
 use super::cancellation::Selection;
 use super::outdated::Samples;
 
-/// Number of tasks that one slice changes. A slice blocks the leader for a few milliseconds.
+/// Maximum number of tasks that one slice changes.
 const SLICE: usize = 1_000;
 
 /// Number of runs whose steps a retry examines in advance. Each has to be loaded.
@@ -203,7 +203,8 @@ impl Core {
         match bulk.stage {
             Stage::Search(after) => self.search(bulk, after),
             Stage::Act => {
-                for _ in 0..SLICE {
+                let mut slice = self.engine.settings().time_slices.start(SLICE);
+                while !slice.is_over() {
                     // A task is accepted after its dependencies. Cancelling newest first starts no task because another is
                     // cancelled; retrying oldest first makes the retried tasks wait for each other.
                     let next = match bulk.order.action {
@@ -215,6 +216,7 @@ impl Core {
                     bulk.dependents_from = bulk.dependents_from.min(from);
                     self.apply(now, bulk, id);
                     self.runs.observe(&mut self.engine.control());
+                    slice.spend(1);
                 }
                 None
             }

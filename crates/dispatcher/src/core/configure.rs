@@ -20,7 +20,8 @@ use task_engine::Now;
 
 use super::{Core, unrunnable};
 
-/// Maximum number of schedules that one turn adds or changes.
+/// Maximum number of schedules that one turn adds or changes, and of those that it removes. There is no time
+/// limit, because a tick could be lost between the removal and the addition that make up a rename.
 const CHANGED_MAX: usize = 200;
 
 /// Number of errors after which a turn stops adding or changing schedules.
@@ -196,9 +197,16 @@ impl Core {
         }
         self.engine.require(Feature::Workload)?;
         self.check_workload_level(&workload)?;
-        self.schedules.remove_schedules_except(&mut self.engine.control(), &workload.schedules);
-        let (mut problems, mut changed) =
-            (runs::configure_jobs(&mut self.engine.control(), workload.jobs, room), 0);
+        if !self.schedules.remove_schedules_except(
+            &mut self.engine.control(),
+            &workload.schedules,
+            CHANGED_MAX,
+        ) {
+            // A schedule that has yet to be removed must keep its job.
+            return Ok(self.end_step(revision, Step { problems: Vec::new(), more: true }));
+        }
+        let mut problems = runs::configure_jobs(&mut self.engine.control(), workload.jobs, room);
+        let mut changed = 0;
         self.notices.configure_routes(&mut self.engine.control(), workload.routes);
         for (name, planned) in workload.schedules {
             if changed == CHANGED_MAX || problems.len() >= PROBLEMS_MAX {
@@ -217,15 +225,19 @@ impl Core {
                 Err(error) => problems.push(format!("schedule {name}: {}", error.message)),
             }
         }
-        let more = changed == CHANGED_MAX;
         problems.extend(self.configure_quotas(&workload.quotas));
-        if problems.is_empty() && !more {
+        Ok(self.end_step(revision, Step { problems, more: changed == CHANGED_MAX }))
+    }
+
+    /// Records whether the state matches `revision` after a turn of the reconciliation.
+    fn end_step(&mut self, revision: ConfigRevision, step: Step) -> Step {
+        if step.problems.is_empty() && !step.more {
             self.engine.set_configured(revision);
-        } else if before == Some(revision) {
+        } else if self.db().settings().configured() == Some(revision) {
             // Some manual changes are not reverted yet. Without clearing the revision, the next call would find nothing to do.
             self.engine.set_configured(ConfigRevision::NONE);
         }
-        Ok(Step { problems, more })
+        step
     }
 
     /// Sets the quotas of the configuration, and removes those that it no longer has. Returns a message for each quota that

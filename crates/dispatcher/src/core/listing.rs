@@ -56,7 +56,9 @@ impl Core {
         let selects_run = conditions.selects_workflows().then_some(selects_run);
         let slice = self.db().slice(filter, from, group.map(|group| group.digest), selects_run)?;
         let runs = slice.job_runs().filter(|_| conditions.argument.is_some());
-        let params = runs.filter_map(|id| Some((id, Definition::of(self.engine.db(), id)?.params))).collect();
+        let params = runs
+            .filter_map(|id| Some((id, Definition::without_steps(self.engine.db(), id)?.params)))
+            .collect();
         Ok((slice, params))
     }
 

@@ -8,7 +8,7 @@ use proto::hint::Hint;
 use proto::level::Feature;
 use proto::message::ResumeAdvice;
 use proto::task::TaskState;
-use task_engine::{Unmet, root_cause, unmet_dependency};
+use task_engine::{Unmet, unmet_dependency};
 use task_store::Task;
 
 use super::Core;
@@ -29,11 +29,11 @@ impl Core {
                 _ => Some(Hint::Explain(run.id())),
             };
         }
-        match root_cause(self.engine.db(), task) {
+        match self.db().root_cause(task) {
             // A resumed run creates new tasks for its steps, so no retry restores the dependents of an old one.
             Some(cause) if cause.step_of().is_some() => Some(Hint::Explain(cause.id())),
-            // The search for the cause has reached its limit, or reused IDs form a cycle.
-            Some(cause) if root_cause(self.engine.db(), cause).is_some() => Some(Hint::Explain(cause.id())),
+            // Reused IDs form a cycle.
+            Some(cause) if self.db().root_cause(cause).is_some() => Some(Hint::Explain(cause.id())),
             Some(cause) => hint_of(cause),
             None => self.own_retry_hint(task, with_dependents),
         }

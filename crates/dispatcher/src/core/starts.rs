@@ -4,7 +4,7 @@ use placement::Batch;
 use proto::NodeId;
 use proto::api::ApiError;
 use proto::runner::{Start, StartContext};
-use proto::worker::SyncResponse;
+use proto::worker::{SyncRequest, SyncResponse};
 use task_engine::{InStart, Incomplete, LogState, Now, WorkerSync};
 use task_store::Task;
 
@@ -23,13 +23,22 @@ const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// take the start's inputs of up to 3 MiB, and its payload.
 const WITH_HISTORY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Once the outcomes in a worker's request have this many dependents, further outcomes with dependents wait
+/// for the next request.
+const CONSUMERS_MAX: usize = 20_000;
+
 impl Core {
     /// Returns the batches of attempts that can be sent to runners now.
     pub(crate) fn next_batches(&mut self, now: Now) -> Vec<Batch> {
+        // The responses to these batches wake the loop for the remaining nodes.
+        let mut slice = self.engine.settings().time_slices.start(usize::MAX);
         let mut batches = Vec::new();
         for node in self.engine.take_outboxes() {
-            while let Some(batch) = self.next_batch(now, &node) {
+            while !slice.is_over()
+                && let Some(batch) = self.next_batch(now, &node)
+            {
                 batches.push(batch);
+                slice.spend(1);
             }
             self.engine.recheck_outbox(&node);
         }
@@ -86,6 +95,27 @@ impl Core {
             self.outboxes.review(&mut self.engine.control(), now);
         }
         Ok(())
+    }
+
+    /// Limits the work of a request, because an outcome updates each task that receives it. The other
+    /// attempts count as running, and the worker repeats their unacknowledged outcomes.
+    pub(crate) fn defer_costly_ends(&self, request: &mut SyncRequest) {
+        if request.leaving {
+            return;
+        }
+        let mut consumers = 0;
+        let deferred = request.ends.extract_if(.., |end| {
+            if consumers >= CONSUMERS_MAX {
+                return self.db().is_input(end.attempt.task);
+            }
+            consumers += self.db().count_consumers(end.attempt.task);
+            false
+        });
+        let holding = request.holding.len();
+        request.holding.extend(deferred.map(|end| end.attempt));
+        if request.holding.len() > holding {
+            request.wait_ms = 0;
+        }
     }
 
     /// Closes a worker's open request and returns the response. Unless the response only renews the lease, the caller sends it

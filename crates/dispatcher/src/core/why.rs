@@ -9,9 +9,7 @@ use proto::api::Why;
 use proto::hint::Hint;
 use proto::schedule::Origin;
 use proto::task::TaskState;
-use task_engine::{
-    Explanation, Now, attribution, failed_task_of, last_end, leftovers_clause, root_cause, why_finished,
-};
+use task_engine::{Explanation, Now, attribution, failed_task_of, last_end, leftovers_clause, why_finished};
 use task_store::{Task, hook_key, hook_of, hook_task};
 use text::span;
 
@@ -56,8 +54,7 @@ impl Core {
         reason.push_str(&leftovers_clause(task));
         reason.push_str(&self.origin_clause(task));
         reason.push_str(&self.hook_clause(task));
-        let cause =
-            root_cause(self.engine.db(), task).filter(|_| task.state().is_final()).map(|cause| cause.id());
+        let cause = self.db().root_cause(task).filter(|_| task.state().is_final()).map(|cause| cause.id());
         let dependents = self.engine.cancelled_dependents(task) as u64;
         if dependents > 0 && cause.is_none() {
             let tasks = if dependents == 1 { "task was" } else { "tasks were" };
@@ -149,7 +146,7 @@ impl Core {
     /// Returns the reason for a task's final state. If the task never started because another task failed, it names the root cause.
     fn why_final(&self, task: &Task) -> String {
         let mut reason = why_finished(task);
-        let Some(cause) = root_cause(self.engine.db(), task) else { return reason };
+        let Some(cause) = self.db().root_cause(task) else { return reason };
         if !reason.contains(&cause.id().to_string()) {
             reason.push_str(&format!("; the root cause is task {}", cause.id()));
         }

@@ -186,7 +186,7 @@ impl Driver {
         self.parts.output.0.end();
         self.dismiss_followers();
         self.dismiss_workers();
-        self.abort_bulks("the leader has failed");
+        self.abort_requests("the leader has failed");
     }
 }
 

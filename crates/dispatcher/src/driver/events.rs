@@ -122,7 +122,7 @@ impl Driver {
             || !tasks.iter().any(|task| self.core.engine.needs_body(task))
         {
             let tasks = tasks.into_iter().map(|task| (task, None)).collect();
-            return self.accept(now, tasks, reply);
+            return self.accept(now, tasks, room, reply);
         }
         if self.body_batches >= BODY_BATCHES_MAX {
             self.parts.metrics.count_rejected(Rejection::Busy, tasks.len());
@@ -166,22 +166,6 @@ impl Driver {
     pub(super) fn next_body_key(&mut self) -> u128 {
         self.bodies_named += 1;
         (u128::from(self.parts.token.epoch.0) << 64) | u128::from(self.bodies_named)
-    }
-
-    pub(super) fn accept(
-        &mut self,
-        now: Now,
-        tasks: Submissions,
-        reply: Reply<Result<Vec<Submitted>, ApiError>>,
-    ) {
-        self.postponed.submitted(tokio::time::Instant::now());
-        let submitted = self.with_room(|core, room| core.engine.submit(now, tasks, room));
-        self.core
-            .engine
-            .take_rejections()
-            .into_iter()
-            .for_each(|reason| self.parts.metrics.count_rejected(reason, 1));
-        self.acknowledge(reply, Ok(submitted));
     }
 
     /// Returns the bytes that new tasks may still occupy. The log's own figure does not include this turn's submissions yet.

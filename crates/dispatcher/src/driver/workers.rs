@@ -49,6 +49,7 @@ impl Driver {
 
     /// Handles a worker's request, after storing its large results.
     fn sync(&mut self, now: Now, mut sync: Box<WorkerSync>, reply: SyncReply) {
+        self.core.defer_costly_ends(&mut sync.request);
         let large =
             || sync.request.ends.iter().filter(|end| self.core.engine.needs_result_body(&sync.id, end));
         let can_store = self.body_batches < BODY_BATCHES_MAX && !self.is_stalled(now);
@@ -95,18 +96,27 @@ impl Driver {
 
     /// Responds to the workers that have updates or whose wait has expired.
     pub(super) fn respond_to_workers(&mut self, now: Now) {
-        let due = self.core.engine.workers().due(now);
+        let mut due = self.core.engine.workers().due(now);
         if due.is_empty() {
             return;
         }
         let log = self.log_state(now);
-        for name in due {
+        let mut slice = self.core.engine.settings().time_slices.start(usize::MAX);
+        // The workers that the previous slice did not reach come first, so that none loses its lease.
+        let waiting = self.next_worker.take().map(|name| due.split_off(&name)).unwrap_or_default();
+        for name in waiting.into_iter().chain(due) {
+            if slice.is_over() {
+                self.next_worker = Some(name);
+                self.behind = true;
+                return;
+            }
             let Some(reply) = self.syncs.remove(&name).filter(|reply| !reply.is_closed()) else {
                 self.core.engine.abandon_sync(now, &name);
                 self.behind = true;
                 continue;
             };
             let Some(sync) = self.core.finish_sync(now, &name, log) else { continue };
+            slice.spend(1);
             let SyncResponse { starts, cancel, acknowledged, .. } = &sync.response;
             let only_renews = starts.is_empty() && cancel.is_empty() && acknowledged.is_empty();
             let (lease, node) = (Arc::clone(&self.parts.lease), self.parts.node.clone());

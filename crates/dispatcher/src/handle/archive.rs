@@ -22,10 +22,13 @@ impl Handle {
     /// # Errors
     /// Fails if the task log is unavailable, and for the reasons of [`archive_backlog`](Self::archive_backlog).
     pub async fn archive_batch(&self) -> Result<Option<Batch>, ApiError> {
-        match self.change(move |driver, _| driver.core.archive_batch()).await? {
-            Some(batch) => crate::bodies::read_batch(batch, &self.log).await.map(Some),
-            None => Ok(None),
+        let Some(mut draft) = self.change(move |driver, _| driver.core.archive_batch()).await? else {
+            return Ok(None);
+        };
+        while !draft.is_complete() {
+            draft = self.change(move |driver, _| Ok(driver.core.extend_batch(draft))).await?;
         }
+        crate::bodies::read_batch(draft.batch, &self.log).await.map(Some)
     }
 
     /// Commits the identity of the archive that later leaders must find at its location.

@@ -27,6 +27,7 @@ mod schedules;
 mod search;
 mod submissions;
 mod sweep;
+mod time_slices;
 mod values;
 mod waiting;
 mod zookeeper;

@@ -1,4 +1,4 @@
-//! The measurement of commits.
+//! The measurement of commits and of work.
 
 use clock::Clock;
 use tokio::time::{sleep, timeout};
@@ -96,4 +96,13 @@ async fn slow_requests_are_spread_over_several_turns_in_their_order() {
     let tasks = term.handle.list(Default::default()).await.unwrap().tasks;
     assert!(tasks.iter().rev().map(|it| it.id).eq((1..=20).map(|id| task(id, "wait").id)));
     assert!(tasks.chunk_by(|one, next| one.submitted_ms == next.submitted_ms).all(|turn| turn.len() <= 5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_on_tasks_is_reported_to_the_stall_detector() {
+    let (log, stalls) = (MemoryLog::new(), lifecycle::StallDetector::default());
+    let term = lead_with(&log, TokioClock::start(), 1, &[], |config| config.stalls = stalls.clone()).await;
+    let before = stalls.loop_progress().steps();
+    term.handle.submit((1..=20).map(|id| task(id, "wait")).collect()).await.expect("leads");
+    assert!(stalls.loop_progress().steps() >= before + 20);
 }

@@ -7,9 +7,6 @@ use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
 use proto::task::{Condition, Dependency, TaskState};
 use task_store::{Database, Task};
 
-/// Upper bound on the dependency chain that an explanation follows to find the root cause.
-const CAUSES_MAX: usize = 1_000;
-
 /// Returns the first dependency that does not exist, or `None` if all exist.
 pub(crate) fn unknown_dependency(db: &Database, after: &[Dependency]) -> Option<TaskId> {
     after.iter().map(|dependency| dependency.task).find(|id| db.state_of(*id).is_none())
@@ -89,7 +86,7 @@ pub(crate) fn rejection(db: &Database, task: &Task, dependency: Dependency) -> A
     let advice = match known.filter(|_| on == Condition::Success) {
         Some(known) => format!(
             "Retry the dependency first (taskd task retry --with-dependents {}), or use",
-            root_cause(db, known).unwrap_or(known).id()
+            db.root_cause(known).unwrap_or(known).id()
         ),
         None => "Use".to_owned(),
     };
@@ -107,23 +104,6 @@ pub(crate) fn rejection(db: &Database, task: &Task, dependency: Dependency) -> A
 pub(crate) fn purged_input(db: &Database, task: &Task) -> Option<TaskId> {
     let inputs = task.has_lost_result().then(|| db.inputs(task))??;
     inputs.into_iter().find(|input| db.get(*input).is_none())
-}
-
-/// Returns the task whose failure prevented `task` from starting, directly or through other tasks, if there
-/// is one.
-pub fn root_cause<'a>(db: &'a Database, task: &'a Task) -> Option<&'a Task> {
-    let mut cause = None;
-    let mut next = Some(task);
-    for _ in 0..CAUSES_MAX {
-        let Some(task) = next.filter(|task| task.was_cancelled_by_dependency()) else { break };
-        let failed = |on: Condition, state: TaskState| {
-            on == Condition::Success && state.is_final() && state != TaskState::Succeeded
-        };
-        let after = task.spec.rules().after.iter();
-        next = after.filter_map(|it| db.get(it.task).filter(|task| failed(it.on, task.state()))).next();
-        cause = next.or(cause);
-    }
-    cause
 }
 
 /// Returns a purged dependency that is not known to have succeeded, which a later page of the archive may

@@ -35,6 +35,7 @@ mod reused_ids;
 mod revocations;
 mod run_now;
 mod starts;
+pub(crate) mod submission_batch;
 mod tables;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -218,13 +219,16 @@ impl Engine {
             engine.delay_start(id, now, Duration::from_millis(left_ms));
         }
         for id in scheduled {
+            progress.step();
             engine.await_start(now, id);
         }
         for id in blocked {
+            progress.step();
             engine.recover_blocked(id);
             engine.await_gate(now, id);
         }
         for (id, attempt) in running {
+            progress.step();
             if !engine.db.get(id.task).is_some_and(Task::is_for_worker) {
                 engine.fleet.ensure(&attempt.node);
             }

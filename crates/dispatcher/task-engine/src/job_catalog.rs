@@ -36,6 +36,26 @@ impl Definition {
         db.entry(Owner::Task(run), &Self::current_entry(db, run))
     }
 
+    /// Like [`of`](Self::of), but much faster for a large job: of the job, only `warn_after_ms`,
+    /// `concurrency` and `locks` are set.
+    pub fn without_steps(db: &Database, run: TaskId) -> Option<Self> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Options {
+            warn_after_ms: Option<u64>,
+            concurrency: Option<u32>,
+            locks: Vec<String>,
+        }
+        #[derive(Deserialize)]
+        struct Partial {
+            job: Options,
+            params: Params,
+        }
+        let Partial { job: Options { warn_after_ms, concurrency, locks }, params } =
+            db.entry(Owner::Task(run), &Self::current_entry(db, run))?;
+        Some(Self { job: Job { warn_after_ms, concurrency, locks, ..Job::default() }, params })
+    }
+
     /// Returns the name of the entry for a run's current definition.
     pub(crate) fn current_entry(db: &Database, run: TaskId) -> String {
         Self::entry_name(db.get(run).and_then(|task| task.run.as_ref()).map_or(0, |it| it.definition))

@@ -104,7 +104,7 @@ mod workers;
 pub use placement::Now;
 
 pub use self::dependencies::cancelled::with_cancelled_dependents;
-pub use self::dependencies::{failed_task_of, restorable_dependency, root_cause, unmet_dependency};
+pub use self::dependencies::{failed_task_of, restorable_dependency, unmet_dependency};
 pub use self::dependency_order::dependencies_first;
 pub use self::describe::{
     Explanation, attribution, bounded, by_clause, cause_of, label, lacks_value, last_end, leftovers_clause,
@@ -122,6 +122,7 @@ pub use self::engine::operations::stamp;
 pub use self::engine::reboots::Reboots;
 pub use self::engine::requeue::Unmet;
 pub use self::engine::restore::{RestoreOptions, deferral};
+pub use self::engine::submission_batch::SubmissionBatch;
 #[cfg(any(test, feature = "testing"))]
 pub use self::engine::testing;
 pub use self::errors::{Rejection, UnsupportedKind, invalid, superseded};

@@ -16,7 +16,7 @@ pub(crate) fn has_same_params(db: &Database, jobs: &JobCatalog, id: TaskId) -> b
     let of_schedule = schedule.map(|schedule| schedule.spec.task.payload.clone());
     let comparable = db.get(original).filter(|run| spec.origin.is_none() || db.has_schedule_params(run));
     let of_original = comparable.and_then(|_| {
-        let mut params = Definition::of(db, original)?.params;
+        let mut params = Definition::without_steps(db, original)?.params;
         params.retain(|name, _| job.params.iter().any(|param| param.name == *name));
         serde_json::to_vec(&params).ok()
     });

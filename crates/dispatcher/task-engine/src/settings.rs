@@ -49,6 +49,8 @@ pub struct Settings {
     pub guards_reboots: bool,
     /// The setting of the wall clock that has passed the comparison with ZooKeeper's.
     pub verified_clock: clock::VerifiedSetting,
+    /// The time that each stage of a turn may take.
+    pub time_slices: lifecycle::TimeSlices,
     /// The injected faults.
     pub failpoints: Failpoints,
 }

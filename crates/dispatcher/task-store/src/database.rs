@@ -24,6 +24,7 @@ mod queries;
 mod references;
 mod repairs;
 mod retention;
+mod root_causes;
 mod runs;
 mod schedules;
 mod settings;
@@ -63,6 +64,7 @@ use self::last_results::LastResults;
 use self::purged::Purged;
 use self::references::References;
 use self::retention::KeyQueues;
+use self::root_causes::RootCauses;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
 use self::table::Table;
@@ -152,6 +154,7 @@ pub struct Database {
     tolerances: Tolerances,
     ages: Ages,
     failures: Box<Failures>,
+    root_causes: RootCauses,
     runs: Box<Runs>,
     suspended: Suspended,
     unused_payloads: UnusedPayloads,
@@ -164,9 +167,6 @@ pub struct Database {
     meta_dirty: bool,
     /// Counts of the changes since the last [`take_tally`](Self::take_tally).
     tally: Tally,
-    /// Number of calls of [`get`](Self::get); tests use it to measure the cost.
-    #[cfg(test)]
-    lookups: std::cell::Cell<u64>,
 }
 
 impl Database {
@@ -180,10 +180,13 @@ impl Database {
         self.wall_ms = wall_ms;
     }
 
+    /// Counts each later access to a task as a step of `progress`.
+    pub fn report_to(&mut self, progress: lifecycle::Progress) {
+        self.tasks.progress = progress;
+    }
+
     /// Returns the task with this ID, or `None` if it never existed or was purged.
     pub fn get(&self, id: TaskId) -> Option<&Task> {
-        #[cfg(test)]
-        self.lookups.update(|count| count + 1);
         self.tasks.get(id.as_u128())
     }
 

@@ -48,7 +48,7 @@ impl<R: Send + 'static> OwnerLoop<R> {
         run: impl Future<Output = R> + Send + 'static,
     ) -> Self {
         let mut task = JoinSet::new();
-        task.spawn(stalls.watch("main loop", crate::boxed(run)));
+        task.spawn(stalls.watch_loop(crate::boxed(run)));
         Self { task, stalls, clock }
     }
 

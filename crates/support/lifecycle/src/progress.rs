@@ -9,12 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Progress(Arc<AtomicU64>);
 
 impl Progress {
-    /// Counts one more step.
+    /// Counts one more step. Simultaneous steps may count as one, so that a step costs no locked instruction.
+    #[inline]
     pub fn step(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.0.store(self.steps().wrapping_add(1), Ordering::Relaxed);
     }
 
     /// Returns the number of steps so far.
+    #[inline]
     pub fn steps(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use clock::Instant;
 use failpoints::Failpoints;
 
-use crate::Mutex;
+use crate::{Mutex, Progress};
 
 /// Detects if one of a component's tasks blocks its thread. Cheap to clone. The default value has no component name, and no
 /// watchdog checks it.
@@ -37,6 +37,7 @@ struct Inner {
     state: Mutex<State>,
     /// Longest time for which a thread was blocked since the last [`StallDetector::take_longest`], in microseconds.
     longest_us: AtomicU64,
+    loop_progress: Progress,
 }
 
 #[derive(Default)]
@@ -52,6 +53,8 @@ struct State {
 struct Seen {
     what: &'static str,
     count: Weak<AtomicU64>,
+    /// The steps of the future's work, if it can report any.
+    progress: Option<Progress>,
     inside: Option<Inside>,
 }
 
@@ -60,6 +63,9 @@ struct Seen {
 struct Inside {
     count: u64,
     since: Instant,
+    /// The future's steps at the latest check, and the check that first saw this number.
+    steps: u64,
+    stepped: Instant,
     /// Phase of the component when the poll was first seen. The component's phase may change while the poll lasts, because the
     /// owner can request a transition meanwhile.
     phase: &'static str,
@@ -79,6 +85,8 @@ pub struct Blocked {
     pub what: &'static str,
     /// Lower bound on the time for which the thread has been blocked, measured from the first check that observed this poll.
     pub blocked_for: Duration,
+    /// The part of `blocked_for` since the task last [reported progress](StallDetector::loop_progress).
+    pub without_progress_for: Duration,
 }
 
 impl fmt::Display for Blocked {
@@ -119,8 +127,21 @@ impl StallDetector {
 
     /// Wraps a future so that this detector detects a poll that blocks. `what` names the future in messages.
     pub fn watch<F: Future>(&self, what: &'static str, future: F) -> Watched<F> {
+        self.register(what, None, future)
+    }
+
+    /// Returns the counter with which the component's [loop](crate::OwnerLoop) shows that a long poll is still working.
+    pub fn loop_progress(&self) -> Progress {
+        self.0.loop_progress.clone()
+    }
+
+    pub(crate) fn watch_loop<F: Future>(&self, future: F) -> Watched<F> {
+        self.register("main loop", Some(self.loop_progress()), future)
+    }
+
+    fn register<F: Future>(&self, what: &'static str, progress: Option<Progress>, future: F) -> Watched<F> {
         let count = Arc::new(AtomicU64::new(0));
-        let seen = Seen { what, count: Arc::downgrade(&count), inside: None };
+        let seen = Seen { what, count: Arc::downgrade(&count), progress, inside: None };
         let mut state = self.0.state.lock();
         // Finished tasks are pruned when the list has doubled, so its length is proportional to the number of live tasks, and the
         // amortized cost per new task is constant.
@@ -133,34 +154,36 @@ impl StallDetector {
         Watched { future, count, stalls: self.clone() }
     }
 
-    /// Returns the future that has blocked its thread for the longest time; `None` if no future does. A future counts as blocking
-    /// if one poll has lasted since an earlier check. This function must be called regularly from a thread outside of the
-    /// runtime, because a blocked runtime could not call it.
-    pub fn check(&self, now: Instant) -> Option<Blocked> {
+    /// Returns the futures that block their threads. A future counts as blocking if one poll has lasted since an earlier check.
+    /// This function must be called regularly from a thread outside of the runtime, because a blocked runtime could not call it.
+    pub fn check(&self, now: Instant) -> Vec<Blocked> {
         let mut state = self.0.state.lock();
         let (phase, phase_since) = (state.phase, state.phase_since);
-        let mut worst: Option<Blocked> = None;
+        let mut blocked = Vec::new();
         for seen in &mut state.tasks {
             let count = seen.count.upgrade().map_or(0, |count| count.load(Ordering::Acquire));
             if count % 2 == 0 {
                 seen.inside = None;
                 continue;
             }
-            let inside = match seen.inside {
-                Some(inside) if inside.count == count => inside,
-                _ => {
-                    seen.inside = Some(Inside { count, since: now, phase, phase_since });
-                    continue;
-                }
+            let steps = seen.progress.as_ref().map_or(0, Progress::steps);
+            let Some(inside) = seen.inside.as_mut().filter(|inside| inside.count == count) else {
+                seen.inside = Some(Inside { count, since: now, steps, stepped: now, phase, phase_since });
+                continue;
             };
-            let blocked_for = now.since(inside.since);
-            if worst.as_ref().is_none_or(|worst| worst.blocked_for < blocked_for) {
-                let (component, phase, what) = (self.0.component, inside.phase, seen.what);
-                let phase_for = inside.phase_since.map(|since| now.since(since)).unwrap_or_default();
-                worst = Some(Blocked { component, phase, phase_for, what, blocked_for });
+            if inside.steps != steps {
+                (inside.steps, inside.stepped) = (steps, now);
             }
+            blocked.push(Blocked {
+                component: self.0.component,
+                phase: inside.phase,
+                phase_for: inside.phase_since.map(|since| now.since(since)).unwrap_or_default(),
+                what: seen.what,
+                blocked_for: now.since(inside.since),
+                without_progress_for: now.since(inside.stepped),
+            });
         }
-        worst
+        blocked
     }
 
     /// Returns the name of the component.
@@ -245,23 +268,38 @@ mod tests {
             inside.send(()).unwrap();
             released.recv().unwrap();
         });
-        assert_eq!(stalls.check(at(2)), None, "not polled yet");
+        assert_eq!(stalls.check(at(2)), [], "not polled yet");
         let thread = std::thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(watched);
         });
         is_inside.recv().unwrap();
-        assert_eq!(stalls.check(at(3)), None, "the first check begins to measure");
+        assert_eq!(stalls.check(at(3)), [], "the first check begins to measure");
         stalls.phase("Draining", at(4));
-        let blocked = stalls.check(at(7)).unwrap();
+        let blocked = stalls.check(at(7)).remove(0);
         assert_eq!(
             blocked.to_string(),
             "runner has blocked a thread in \"driver\" for 4.0 s (in phase Running for 6.0 s)"
         );
         stalls.forget();
-        assert_eq!(stalls.check(at(8)), None, "forgotten");
+        assert_eq!(stalls.check(at(8)), [], "forgotten");
         release.send(()).unwrap();
         thread.join().unwrap();
-        assert_eq!(stalls.check(at(30)), None, "over");
+        assert_eq!(stalls.check(at(30)), [], "over");
+    }
+
+    #[test]
+    fn progress_counts_only_for_the_loop() {
+        let stalls = StallDetector::new("dispatcher", Failpoints::none());
+        let checks = async {
+            stalls.check(at(1));
+            stalls.loop_progress().step();
+            stalls.check(at(3));
+            stalls.check(at(4))
+        };
+        let mut both = Box::pin(stalls.watch("a query", stalls.watch_loop(checks)));
+        let Poll::Ready(blocked) = futures_poll(&mut both) else { panic!("nothing is awaited") };
+        let seconds = |it: &Blocked| (it.what, it.blocked_for.as_secs(), it.without_progress_for.as_secs());
+        assert_eq!(Vec::from_iter(blocked.iter().map(seconds)), [("main loop", 3, 1), ("a query", 3, 3)]);
     }
 
     #[tokio::test]
@@ -269,7 +307,7 @@ mod tests {
         let stalls = StallDetector::new("runner", Failpoints::none());
         let mut watched = Box::pin(stalls.watch("driver", std::future::pending::<()>()));
         assert!(futures_poll(&mut watched).is_pending());
-        assert_eq!((stalls.check(at(1)), stalls.check(at(60))), (None, None));
+        assert_eq!((stalls.check(at(1)), stalls.check(at(60))), (vec![], vec![]));
     }
 
     #[test]

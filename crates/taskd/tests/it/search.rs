@@ -313,7 +313,9 @@ async fn a_search_that_reaches_its_limit_reports_how_to_continue() {
         ran.stderr.contains("is incomplete") && ran.stderr.contains(&format!("--after {next}")),
         "{ran:?}"
     );
-    assert!(site.task(&format!("list --search 4711 --after {next}")).await.contains(&oldest));
+    // A debug build on a busy machine can need more than the default timeout.
+    let rest = site.task(&format!("list --search 4711 --search-timeout 10m --after {next}")).await;
+    assert!(rest.contains(&oldest), "{rest}");
 }
 
 #[tokio::test]

@@ -59,7 +59,7 @@ impl Run {
             Operand::Value(text) => {
                 let missing = || StepError::NoOperand(text.clone());
                 let placeholder = Placeholder::parse(text).ok_or_else(missing)?;
-                let value = self.resolve(text, placeholder, results, &mut Default::default())?;
+                let value = self.resolve(text, placeholder, results)?;
                 (text, Some(value).filter(|it| it != "null").map(|it| json::text(&it)).ok_or_else(missing)?)
             }
         };

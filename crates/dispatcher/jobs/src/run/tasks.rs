@@ -199,8 +199,8 @@ impl Run {
             Source::Param(_) => self.param(placeholder),
             Source::Item => index.and_then(|index| self.item_json(step, index)).and_then(|item| {
                 // An item that is a line of text can contain JSON.
-                let in_line = || json::select(&json::text(item), placeholder.path).map(str::to_owned);
-                json::select(item, placeholder.path).map(str::to_owned).or_else(in_line)
+                let in_line = || json::select(&json::text(item), placeholder.path);
+                json::select(item, placeholder.path).or_else(in_line)
             }),
             Source::Step(_) => self.steps[step].values.get(text).cloned(),
         };

@@ -269,3 +269,25 @@ fn the_inputs_of_a_command_distinguish_null_from_an_unavailable_result() {
     };
     assert_eq!(Input::to_json(vec![input("a", None), input("b", Some("null"))]), r#"{"b":null}"#);
 }
+
+#[test]
+fn a_result_is_read_once_for_all_references_until_it_is_forgotten() {
+    use proto::job::{Comparison, Operand, Test};
+    let compare = |index: usize| {
+        let operand = Operand::Value(format!("{{steps.a.hosts.{index}.ok}}"));
+        let when = vec![Comparison { operand, test: Test::Equals(vec!["true".to_owned()]) }];
+        JobStep { when, ..step(&format!("s{index}"), &[("a", Condition::Success)]) }
+    };
+    let steps = [step("a", &[])].into_iter().chain((0..4).map(compare)).collect();
+    let mut run = Run::new(Job { steps, ..Job::default() }, BTreeMap::new());
+    run.restore(Mode::Normal, [(0, None, TaskId::from_u128(1), TaskState::Succeeded.into())]);
+    let reads = std::cell::Cell::new(0);
+    let result = |_| {
+        reads.set(reads.get() + 1);
+        Ok(Some(r#" {"hosts": [{"ok": true}, {"ok": false}, 7, {"ok": true}]}"#.to_owned()))
+    };
+    assert_eq!([1, 2, 3].map(|step| run.select(step, &result).ok()), [Some(true), Some(false), None]);
+    assert_eq!(reads.get(), 1);
+    run.forget_results();
+    assert_eq!((run.select(4, &result), reads.get()), (Ok(true), 2));
+}

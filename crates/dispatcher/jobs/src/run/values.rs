@@ -1,7 +1,6 @@
 //! The values that flow through a run: results, inputs, and the items of fan-outs.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use proto::job::{ITEMS_MAX, PAYLOAD_BYTES_MAX};
 use proto::task::TaskState;
@@ -41,9 +40,7 @@ impl Run {
         nodes: Option<Vec<NodeId>>,
         results: Results<'_>,
     ) -> Result<(), StepError> {
-        let mut known = BTreeMap::new();
-        let mut resolve =
-            |text: &str, placeholder: Placeholder<'_>| self.resolve(text, placeholder, results, &mut known);
+        let resolve = |text: &str, placeholder: Placeholder<'_>| self.resolve(text, placeholder, results);
         let items = match (nodes, &self.job.steps[id].for_each) {
             (Some(nodes), _) => Items::Nodes(nodes),
             (None, None) => Items::One,
@@ -79,24 +76,27 @@ impl Run {
         placeholder.path.is_empty() && step.is_some_and(|it| it.task.kind == "exec" && it.capture.is_none())
     }
 
-    /// Returns the value of a parameter or a result as JSON. `known` caches the results of steps.
+    /// Returns the value of a parameter or a result as JSON.
     pub(super) fn resolve(
         &self,
         text: &str,
         placeholder: Placeholder<'_>,
         results: Results<'_>,
-        known: &mut BTreeMap<StepId, String>,
     ) -> Result<String, StepError> {
         let Source::Step(name) = placeholder.source else {
             return self.param(placeholder).ok_or_else(|| StepError::NoValue(text.to_owned()));
         };
         let step = self.step_id(name).ok_or_else(|| StepError::UnknownStep(text.to_owned()))?;
-        let result = match known.entry(step) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(quote_odd_number(self.result(step, results)?)),
-        };
-        let value = json::select(result, placeholder.path).map(str::to_owned);
+        let read = || self.result(step, results).map(quote_odd_number);
+        // A step depends on the steps that it refers to, so their results are final.
+        let value = self.parsed.borrow_mut().select(step, placeholder.path, read)?;
         value.ok_or_else(|| StepError::NotInResult { placeholder: text.to_owned(), step: name.to_owned() })
+    }
+
+    /// Frees the results that [`select`](Self::select) and [`prepare`](Self::prepare) have read. Call this
+    /// before the results can change.
+    pub fn forget_results(&mut self) {
+        self.parsed.take();
     }
 
     /// Returns the typed value of a parameter as JSON.

@@ -1,5 +1,6 @@
 //! Executes the actions of workflows.
 
+use lifecycle::TimeSlice;
 use proto::TaskId;
 use proto::level::Feature;
 use proto::progress::Progress;
@@ -33,7 +34,7 @@ struct Turn<'a> {
     standing: Standing,
     has_waited: bool,
     room: &'a mut u64,
-    work: &'a mut usize,
+    work: &'a mut TimeSlice,
 }
 
 /// The facts about a workflow that determine whether it may grow.
@@ -61,19 +62,19 @@ impl Standing {
 }
 
 impl Runs {
-    /// Performs the next action of an active workflow, and creates up to `work` tasks.
+    /// Performs the next action of an active workflow, and creates as many tasks as `work` has left.
     pub(crate) fn advance_workflow(
         &mut self,
         engine: &mut Control<'_>,
         now: Now,
         position: Position,
         room: &mut u64,
-        work: &mut usize,
+        work: &mut TimeSlice,
     ) {
         let id = position.1;
         let Some((action, standing)) = self.prepare_action(engine, id) else { return };
         let Some(mut workflow) = self.workflows.active.remove(&id) else { return };
-        *work = work.saturating_sub(HISTORY_WORK * (1 + workflow.slack));
+        work.spend(HISTORY_WORK * (1 + workflow.slack));
         let account = workflow.account;
         let left = workflow.parked.take().map(|(obstacle, stage)| (obstacle.lane(account), stage));
         left.iter().for_each(|(lane, stage)| self.workflows.lanes.leave(lane, *stage, position));
@@ -210,7 +211,7 @@ impl Runs {
                 self.again(turn)
             }
             Action::Forward => {
-                *turn.work = turn.work.saturating_sub(send_or_start::forward(engine, now, id));
+                turn.work.spend(send_or_start::forward(engine, now, id));
                 self.again(turn)
             }
             Action::AwaitAttempts | Action::Finish(_) => {
@@ -247,7 +248,7 @@ impl Runs {
             }
             return Err(Obstacle::Space(shortage));
         }
-        for spec in specs.into_iter().take((*turn.work).max(1)) {
+        for spec in specs.into_iter().take(turn.work.left().max(1)) {
             check_quota(engine, &spec)?;
             let task = create(engine, turn, spec);
             deliver_early_signal(engine, turn.now, task);
@@ -305,7 +306,7 @@ fn check_quota(engine: &Engine, spec: &TaskSpec) -> Result<(), Obstacle> {
 /// Creates a task that has been admitted.
 fn create(engine: &mut Control<'_>, turn: &mut Turn<'_>, spec: TaskSpec) -> TaskId {
     *turn.room = turn.room.saturating_sub(record_bytes(&spec) + spec.payload.len() as u64);
-    *turn.work = turn.work.saturating_sub(1);
+    turn.work.spend(1);
     create_task(engine, turn.now, spec)
 }
 

@@ -61,7 +61,8 @@ impl LeaderCore for Core {
         self.take_changes()
     }
 
-    fn begin_sync(&mut self, now: Now, sync: WorkerSync, log: LogState) -> Result<(), ApiError> {
+    fn begin_sync(&mut self, now: Now, mut sync: WorkerSync, log: LogState) -> Result<(), ApiError> {
+        self.defer_costly_ends(&mut sync.request);
         Core::begin_sync(self, now, sync, log)
     }
 

@@ -144,6 +144,7 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now,
         absent: Default::default(),
         guards_reboots: false,
         verified_clock: Default::default(),
+        time_slices: Default::default(),
         failpoints: Failpoints::none(),
     };
     Core::recover(

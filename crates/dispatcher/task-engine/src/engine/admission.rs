@@ -1,8 +1,7 @@
 //! Admission and creation of tasks.
 
-use std::collections::BTreeMap;
-
 use coord::log::BodyRef;
+use lifecycle::TimeSlices;
 use placement::{Now, extract_requirements};
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
 use proto::level::{self, Feature};
@@ -12,6 +11,7 @@ use proto::{TaskId, job};
 use task_store::{Task, Transition, hook_task, quota_bytes, record_bytes, rules_bytes};
 
 use super::Engine;
+use super::submission_batch::SubmissionBatch;
 use crate::dependencies::{pending_dependencies, unknown_dependency};
 use crate::effect::Effect;
 use crate::errors::{Rejection, UnsupportedKind};
@@ -156,27 +156,9 @@ impl Engine {
         submissions: Vec<(Submission, Option<BodyRef>)>,
         room: &mut u64,
     ) -> Vec<Submitted> {
-        // Submitted IDs of tasks that exist under another ID, by their keys. Dependencies on them are redirected.
-        let mut known: BTreeMap<TaskId, TaskId> = BTreeMap::new();
-        let mut responses = Vec::with_capacity(submissions.len());
-        for (mut submission, body) in submissions {
-            let requested_id = submission.id;
-            if submission.spec.rules().repeats.is_none() {
-                // A client may submit a copy of a stored task. For a repetition, the receiving node sets it.
-                submission.spec.nominal = None;
-            }
-            for dependency in submission.spec.rules.iter_mut().flat_map(|rules| &mut rules.after) {
-                dependency.task = known.get(&dependency.task).copied().unwrap_or(dependency.task);
-            }
-            let response = self.submit_one(now, submission, body, room);
-            if let Submitted::Existing { id, .. } = response
-                && id != requested_id
-            {
-                known.insert(requested_id, id);
-            }
-            responses.push(response);
-        }
-        responses
+        let mut batch = SubmissionBatch::new(submissions);
+        batch.advance(self, now, room, TimeSlices::default().start(usize::MAX));
+        batch.into_responses()
     }
 
     /// Returns the reason why a task was just rejected.
@@ -197,7 +179,7 @@ impl Engine {
         }
     }
 
-    fn submit_one(
+    pub(super) fn submit_one(
         &mut self,
         now: Now,
         submission: Submission,

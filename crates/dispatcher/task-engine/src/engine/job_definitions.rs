@@ -20,7 +20,7 @@ impl Engine {
     pub(super) fn copy_definition(&mut self, id: TaskId) -> Result<(), String> {
         let name = Definition::current_entry(&self.db, id);
         // The log can contain the definition without the record that was written with it.
-        let stored = Definition::of(&self.db, id).filter(|it| !it.job.locks.is_empty());
+        let stored = Definition::without_steps(&self.db, id).filter(|it| !it.job.locks.is_empty());
         if let Some(Definition { job, params }) = stored {
             self.db
                 .change(id, |task| task.run.get_or_insert_default().locks = jobs::run_locks(&job, &params));

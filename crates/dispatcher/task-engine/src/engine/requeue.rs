@@ -10,7 +10,7 @@ use proto::level::Feature;
 use proto::permit::Permit;
 use proto::task::{AttemptEnd, TaskState};
 use task_spec::authorize;
-use task_store::{Owner, Spared, Task, TaskEvent, Transition};
+use task_store::{Database, Owner, Spared, Task, TaskEvent, Transition};
 
 use super::Engine;
 use super::results::TAIL;
@@ -142,6 +142,13 @@ impl Engine {
             return full(format!(
                 "cannot requeue {} tasks: the queue is limited to {max} waiting or running tasks",
                 count + 1
+            ));
+        }
+        if self.db.exceed_inputs_limit(&restorable) {
+            let max = Database::INPUTS_LIMIT;
+            return full(format!(
+                "cannot requeue the dependents of {root}: they have more than {max} dependencies; retry some of \
+                 them with taskd task retry --state cancelled"
             ));
         }
         if task.can_be_retried() {

@@ -19,7 +19,6 @@ use task_store::{DECISION_ENTRY, Database, INPUT_BYTES, Owner, Returned, Task, T
 
 use super::Engine;
 use super::operations::stamp;
-use crate::dependencies::root_cause;
 use crate::describe::error_message;
 use crate::incomplete::{InView, Incomplete};
 
@@ -85,7 +84,7 @@ impl Engine {
     /// Returns the error of an unsuccessful task. If a failed dependency has cancelled the task, that is the dependency's error.
     fn root_error(&self, task: &Task, access: &ResultAccess) -> TaskError {
         let is_visible = |cause: &&Task| cause.spec.owner == task.spec.owner && may_read(access, cause);
-        let cause = root_cause(&self.db, task).filter(is_visible).filter(|cause| cause.state().is_failure());
+        let cause = self.db.root_cause(task).filter(is_visible).filter(|cause| cause.state().is_failure());
         let Some(cause) = cause else { return error_of(task) };
         let mut error = error_of(cause);
         error.message = format!("dependency {} failed: {}", cause.id(), error.message);

@@ -93,8 +93,14 @@ pub fn settings() -> Settings {
         absent: Default::default(),
         guards_reboots: false,
         verified_clock: Default::default(),
+        time_slices: Default::default(),
         failpoints: failpoints::Failpoints::none(),
     }
+}
+
+/// Returns the value of [`Settings::time_slices`] with which each slice ends after its first item.
+pub fn shortest_slices() -> lifecycle::TimeSlices {
+    lifecycle::TimeSlices::new(std::sync::Arc::new(clock::ManualClock::default()), Duration::ZERO)
 }
 
 /// Returns the value of [`Settings::levels`] for a cluster at this feature level.

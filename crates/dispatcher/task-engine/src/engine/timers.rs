@@ -18,8 +18,9 @@ use crate::values::starts::need_of;
 /// Upper bound on the number of finished tasks that are purged in one turn.
 const EXPIRE_MAX: usize = 2_048;
 
-/// Upper bound on the number of timers that are handled in one turn.
-const FIRED_MAX: usize = 4_096;
+/// Upper bound on the number of timers that are handled in one turn. It also bounds the notices about their
+/// outcomes.
+const FIRED_MAX: usize = 1_024;
 
 /// Time for which the leader waits after an attempt's run timeout before it terminates the attempt. The runner has usually done
 /// so by then.
@@ -169,12 +170,13 @@ impl Engine {
         }
     }
 
-    /// Handles at most [`FIRED_MAX`] due timers. The rest are left for the next call.
+    /// Handles due timers for one time slice. The rest are left for the next call.
     pub(super) fn fire_timers(&mut self, now: Now) {
         for key in self.start_conditions.take_due_rates(now) {
             self.dispatch_due |= self.queue.release(&key);
         }
-        for _ in 0..FIRED_MAX {
+        let mut slice = self.settings.time_slices.start(FIRED_MAX);
+        while !slice.is_over() {
             let Some(timer) = self.waiting.next_due(now.at) else { return };
             match timer {
                 Timer::Due(id) if self.expire_gate(now, id) => {}
@@ -184,6 +186,7 @@ impl Engine {
                 Timer::RunTimeout(id) => self.stop_run(now, id, true),
                 Timer::Drained(key) => self.deadline_passed(key),
             }
+            slice.spend(1);
         }
     }
 }

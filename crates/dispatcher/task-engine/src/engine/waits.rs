@@ -111,7 +111,8 @@ impl Engine {
 
     /// Delivers the completions of tasks to their dependents, which then start or are cancelled.
     pub(crate) fn deliver_completions(&mut self, now: Now) {
-        for _ in 0..COMPLETIONS_MAX {
+        let mut slice = self.settings.time_slices.start(COMPLETIONS_MAX);
+        while !slice.is_over() {
             let mut steps = Vec::new();
             for event in self.db.read_events(&mut self.cursor) {
                 if let TaskEvent::Finished(id, state) = *event {
@@ -124,6 +125,7 @@ impl Engine {
             steps.into_iter().for_each(|id| self.db.publish(TaskEvent::StepFinished(id)));
             let Some(completion) = self.waiting.next_completion() else { return };
             self.on_completion(now, completion);
+            slice.spend(1);
         }
     }
 

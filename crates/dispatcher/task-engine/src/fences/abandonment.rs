@@ -21,6 +21,9 @@ use super::Fences;
 /// usually been silent for longer when its session expires, so its `requeue-now` tasks are not delayed.
 const RUNNING_HEARTBEATS: u32 = 2;
 
+/// Number of expired attempts at which further holders are left to the next tick, so that a turn stays short.
+const EXPIRED_MAX: usize = 4_096;
+
 /// Attempts of one silent incarnation that have certainly terminated.
 #[derive(Debug)]
 pub(crate) struct Expired {
@@ -35,7 +38,11 @@ impl Fences {
     #[must_use]
     pub(crate) fn expire(&mut self, now: Now, attempts: &Attempts) -> Vec<Expired> {
         let mut expired = Vec::new();
+        let mut count = 0;
         for (node, incarnation, held) in attempts.by_incarnation() {
+            if count >= EXPIRED_MAX {
+                break;
+            }
             let Some(elapsed) = self.fence.elapsed(node, incarnation, now.at) else { continue };
             if self.may_abandon(now, node, incarnation).is_err() {
                 continue;
@@ -44,6 +51,7 @@ impl Fences {
             let left = |attempt| attempts.get(attempt).is_some_and(|open| open.left.is_some());
             let gone: Vec<AttemptId> = held.expired(elapsed).filter(|attempt| !left(*attempt)).collect();
             if !gone.is_empty() && self.record_abandonment(now, node, incarnation, &gone) {
+                count += gone.len();
                 expired.push(Expired { node: node.clone(), incarnation, attempts: gone });
             }
         }

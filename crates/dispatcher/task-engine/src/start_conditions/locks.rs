@@ -162,7 +162,7 @@ pub(crate) fn run_limits(db: &Database, jobs: &JobCatalog, task: &Task) -> Vec<L
     // has been removed.
     let max = match jobs.get(name) {
         Some(job) => job.concurrency,
-        None => Definition::of(db, task.id()).and_then(|own| own.job.concurrency),
+        None => Definition::without_steps(db, task.id()).and_then(|own| own.job.concurrency),
     };
     let limit = Limit { key: concurrency_key(name), max: max.unwrap_or(u32::MAX) };
     let locks = task.run.iter().flat_map(|run| &run.locks).map(|key| Limit { key: key.clone(), max: 1 });

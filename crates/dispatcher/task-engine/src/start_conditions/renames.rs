@@ -5,6 +5,7 @@
 //! it was added, and whose own job or schedule has been removed. Such a run and the runs of its successor
 //! wait for each other. Schedules of two different jobs that both exist are unrelated.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use proto::config::Workload;
@@ -23,7 +24,7 @@ use crate::job_catalog::{Definition, JobCatalog};
 /// them, and earlier releases cannot read any entry.
 const REMOVED: &str = "removed ";
 
-/// The number of such entries beyond which those without unfinished runs are deleted.
+/// The number of further such entries after which those without unfinished runs are deleted.
 const REMOVED_MAX: usize = 256;
 
 impl StartConditions {
@@ -35,13 +36,15 @@ impl StartConditions {
         task: &Task,
     ) -> Option<Limit> {
         let name = &task.spec.origin.as_deref()?.schedule;
-        let blocker =
-            |successor: &Schedule| self.removed_lock(db, |run| schedule_succeeds(db, jobs, successor, run));
+        let blocker = |successor: &Schedule| {
+            self.removed_lock(db, |run| schedule_succeeds(db, jobs, successor, &Run::new(db, run)))
+        };
         match db.schedule(name) {
             Some(schedule) => blocker(schedule),
             None => {
+                let run = Run::new(db, task);
                 let mut successors =
-                    db.schedules_after(None).filter(|it| schedule_succeeds(db, jobs, it, task));
+                    db.schedules_after(None).filter(|it| schedule_succeeds(db, jobs, it, &run));
                 successors.find_map(|it| blocker(it).or_else(|| self.held(lock_key(it.name()))))
             }
         }
@@ -103,7 +106,7 @@ impl StartConditions {
                     || db.entry(Owner::Jobs, &added_entry(name)).is_some_and(|ms: u64| oldest_ms <= ms);
                 job.concurrency.is_some() && (!jobs.contains(name) || is_newer())
             });
-            notes.push(note("job", name.as_str(), successors.map(|(name, _)| name.as_str()).collect()));
+            notes.push(note("job", name.as_str(), successors.map(|(name, _)| name.as_str())));
         }
 
         let schedules = earlier.iter().filter_map(|spec| Some(&spec.origin.as_ref()?.schedule));
@@ -118,12 +121,13 @@ impl StartConditions {
             }
             let mut runs = db.unfinished_runs(name).chain(db.unfinished_backfills(name));
             let Some(oldest) = runs.next() else { continue };
+            let run = Run::new(db, oldest);
             let successors = planned.schedules.iter().filter(|(name, it)| {
                 limits_overlaps(&it.spec)
                     && db.schedule(name).is_none_or(|it| it.is_newer_than(oldest.submitted_ms))
-                    && !runs_other_job(db, &it.spec.task, oldest, |name| planned.jobs.get(name))
+                    && !runs_other_job(&it.spec.task, &run, |name| planned.jobs.get(name))
             });
-            notes.push(note("schedule", name.as_str(), successors.map(|(name, _)| name.as_str()).collect()));
+            notes.push(note("schedule", name.as_str(), successors.map(|(name, _)| name.as_str())));
         }
         notes
     }
@@ -145,31 +149,44 @@ impl StartConditions {
     }
 }
 
-fn schedule_succeeds(db: &Database, jobs: &JobCatalog, schedule: &Schedule, run: &Task) -> bool {
-    let Some(origin) = &run.spec.origin else { return false };
+/// A run that is compared with many schedules, so its definition is decoded at most once.
+struct Run<'a> {
+    db: &'a Database,
+    task: &'a Task,
+    definition: OnceCell<Option<Definition>>,
+}
+
+impl<'a> Run<'a> {
+    const fn new(db: &'a Database, task: &'a Task) -> Self {
+        Self { db, task, definition: OnceCell::new() }
+    }
+
+    fn has_steps_of(&self, job: &Job) -> bool {
+        let own = self.definition.get_or_init(|| Definition::of(self.db, self.task.id()));
+        own.as_ref().is_some_and(|own| own.job.steps == job.steps)
+    }
+}
+
+fn schedule_succeeds(db: &Database, jobs: &JobCatalog, schedule: &Schedule, run: &Run<'_>) -> bool {
+    let Some(origin) = &run.task.spec.origin else { return false };
     // A submitter's tasks must not delay the schedules of others.
     let is_related = || {
-        schedule.spec.task.owner == run.spec.owner
+        schedule.spec.task.owner == run.task.spec.owner
             || schedule.configured && was_configured(db, &origin.schedule)
     };
     limits_overlaps(&schedule.spec)
-        && schedule.is_newer_than(run.submitted_ms)
+        && schedule.is_newer_than(run.task.submitted_ms)
         && db.schedule(&origin.schedule).is_none()
         && is_related()
-        && !runs_other_job(db, &schedule.spec.task, run, |name| jobs.get(name))
+        && !runs_other_job(&schedule.spec.task, run, |name| jobs.get(name))
 }
 
 /// Returns true if `spec` and `run` name existing jobs, and the steps of the former differ from both the
 /// current and the stored definition of the latter.
-fn runs_other_job<'a>(
-    db: &Database,
-    spec: &TaskSpec,
-    run: &Task,
-    job: impl Fn(&JobName) -> Option<&'a Job>,
-) -> bool {
-    let [new, old] = [spec, &run.spec].map(|spec| spec.rules().job.as_ref().and_then(&job));
+fn runs_other_job<'a>(spec: &TaskSpec, run: &Run<'_>, job: impl Fn(&JobName) -> Option<&'a Job>) -> bool {
+    let [new, old] = [spec, &run.task.spec].map(|spec| spec.rules().job.as_ref().and_then(&job));
     let Some((new, old)) = new.zip(old) else { return false };
-    new.steps != old.steps && Definition::of(db, run.id()).is_none_or(|own| own.job.steps != new.steps)
+    new.steps != old.steps && !run.has_steps_of(new)
 }
 
 /// Returns true if a removed schedule belonged to the cluster configuration.
@@ -190,8 +207,9 @@ pub(crate) fn removed_entry(schedule: &ScheduleName) -> String {
 
 /// Returns the entries of removed schedules that should be deleted before another one is added.
 pub(crate) fn obsolete_entries(db: &Database) -> Vec<String> {
-    let marked = || db.entry_names(Owner::Jobs).filter_map(|it| it.strip_prefix(REMOVED));
-    if marked().nth(REMOVED_MAX).is_none() {
+    let marked = || db.entry_suffixes(Owner::Jobs, REMOVED);
+    // Entries with unfinished runs remain, so a plain threshold would examine all of them for every removal.
+    if !marked().count().is_multiple_of(REMOVED_MAX + 1) {
         return Vec::new();
     }
     let names = marked().filter_map(|it| it.parse::<ScheduleName>().ok());
@@ -208,8 +226,9 @@ fn limits_overlaps(spec: &ScheduleSpec) -> bool {
     spec.overlap != Overlap::Allow && !is_reboot(spec)
 }
 
-fn note(table: &str, name: &str, successors: Vec<&str>) -> String {
+fn note<'a>(table: &str, name: &str, successors: impl Iterator<Item = &'a str>) -> String {
     const NAMES_MAX: usize = 3;
+    let successors: Vec<_> = successors.take(NAMES_MAX + 1).collect();
     let mut note = format!("{table}.{name}: the {table} is removed, but its unfinished runs continue");
     if !successors.is_empty() {
         let names = successors[..successors.len().min(NAMES_MAX)].join(", ");

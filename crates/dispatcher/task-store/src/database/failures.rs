@@ -214,9 +214,10 @@ mod tests {
             }
             db.insert(task);
         }
-        db.lookups.set(0);
+        let lookups = lifecycle::Progress::default();
+        db.report_to(lookups.clone());
         let list = db.failures(None);
-        assert_eq!((list.total, list.groups.len(), db.lookups.get()), (500, 11, 11));
+        assert_eq!((list.total, list.groups.len(), lookups.steps()), (500, 11, 11));
         assert_eq!((list.groups[0].failed, &list.groups[0].error[..]), (1_501, "unknown error"));
         assert!(list.groups.iter().any(|group| group.kind == "rare"));
         assert_eq!(db.failures(Some("noop")).groups.len(), LISTED_MAX);

@@ -142,6 +142,7 @@ impl Database {
     /// Removes a task from the indices, but not its idempotency key. Returns `None` if the task does not exist.
     pub(super) fn take_out(&mut self, id: TaskId) -> Option<Box<Task>> {
         let mut task = self.tasks.remove(id.as_u128())?;
+        self.root_causes.invalidate(&task);
         self.accounts.remove(&mut task);
         self.runs.remove(&task);
         self.last_results.moved(&task, task.finished_ms, None);

@@ -24,12 +24,17 @@ use crate::record::{self, Charge, Task};
 /// Number of the map's 256 shards that one sweep visits.
 const SHARDS_PER_SWEEP: u8 = 8;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
+#[derive_where::derive_where(Debug)]
 pub(super) struct Table {
     slots: KeyMap<Slot>,
     next_shard: u8,
     /// The kind of the latest packed task, which the next one usually shares.
     last_kind: Arc<String>,
+    /// Counts the accesses to tasks. Nearly all work of a leader involves them, so they distinguish a long
+    /// turn from a hang.
+    #[derive_where(skip)]
+    pub(super) progress: lifecycle::Progress,
 }
 
 /// At least one of the fields is set. They are boxed, because a map leaves up to half of its entries unused.
@@ -85,12 +90,23 @@ impl Table {
 
     #[inline]
     pub(super) fn get(&self, key: u128) -> Option<&Task> {
-        self.slots.get(key)?.get()
+        self.slot(key)?.get()
+    }
+
+    #[inline]
+    fn slot(&self, key: u128) -> Option<&Slot> {
+        self.progress.step();
+        self.slots.get(key)
+    }
+
+    fn slot_mut(&mut self, key: u128) -> Option<&mut Slot> {
+        self.progress.step();
+        self.slots.get_mut(key)
     }
 
     /// Returns a task without retaining its decoded form, for searches.
     pub(super) fn peek(&self, key: u128) -> Option<Cow<'_, Task>> {
-        let slot = self.slots.get(key)?;
+        let slot = self.slot(key)?;
         match slot.task.get() {
             Some(task) => Some(Cow::Borrowed(task)),
             None => slot.packed.as_ref()?.decode().map(Cow::Owned),
@@ -99,11 +115,11 @@ impl Table {
 
     /// Returns the record and the summary of a task that can be packed.
     pub(super) fn record(&self, key: u128) -> Option<(&Bytes, &Summary)> {
-        self.slots.get(key)?.packed.as_ref().map(|packed| (&packed.record, &packed.summary))
+        self.slot(key)?.packed.as_ref().map(|packed| (&packed.record, &packed.summary))
     }
 
     pub(super) fn get_mut(&mut self, key: u128) -> Option<&mut Task> {
-        let slot = self.slots.get_mut(key)?;
+        let slot = self.slot_mut(key)?;
         slot.get()?;
         slot.packed = None;
         slot.task.get_mut().map(|task| &mut **task)
@@ -111,7 +127,7 @@ impl Table {
 
     /// Returns a task of which the caller changes only the charge, the hold or the progress.
     pub(super) fn get_for_bookkeeping(&mut self, key: u128) -> Option<&mut Task> {
-        let slot = self.slots.get_mut(key)?;
+        let slot = self.slot_mut(key)?;
         slot.get()?;
         slot.task.get_mut().map(|task| &mut **task)
     }
@@ -128,20 +144,22 @@ impl Table {
 
     /// Returns the tasks with these keys, in order.
     pub(super) fn range(&self, keys: RangeInclusive<u128>) -> impl Iterator<Item = &Task> {
-        self.slots.range(keys).filter_map(|(_, slot)| slot.get())
+        self.slots.range(keys).inspect(|_| self.progress.step()).filter_map(|(_, slot)| slot.get())
     }
 
     /// Returns the decoded tasks, and the packed ones that `selects` accepts, in the order of their keys.
     pub(super) fn select(&self, selects: impl Fn(u128, &Summary) -> bool) -> impl Iterator<Item = &Task> {
-        self.slots.iter().filter_map(move |(key, slot)| match &slot.packed {
-            Some(packed) if slot.task.get().is_none() && !selects(key, &packed.summary) => None,
-            _ => slot.get(),
+        self.slots.iter().inspect(|_| self.progress.step()).filter_map(move |(key, slot)| {
+            match &slot.packed {
+                Some(packed) if slot.task.get().is_none() && !selects(key, &packed.summary) => None,
+                _ => slot.get(),
+            }
         })
     }
 
     /// Returns the kind of each task that can count toward a quota, and its contribution.
     pub(super) fn weights(&self) -> impl Iterator<Item = (&str, Used)> {
-        self.slots.iter().filter_map(|(_, slot)| match &slot.packed {
+        self.slots.iter().inspect(|_| self.progress.step()).filter_map(|(_, slot)| match &slot.packed {
             Some(packed) => packed.summary.weight(),
             None => slot.task.get().map(|task| (task.spec.kind.as_str(), weigh(task))),
         })

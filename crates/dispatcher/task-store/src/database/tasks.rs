@@ -60,6 +60,7 @@ impl Database {
             }
         }
         self.finished.insert(&task);
+        self.root_causes.insert(&task);
         self.runs.insert(&task);
         self.last_results.moved(&task, None, task.finished_ms);
         self.unfinished_runs.update(&task);
@@ -120,6 +121,7 @@ impl Database {
             }
             self.unfinished_runs.update(task);
             self.unique_tasks.update(task);
+            self.root_causes.invalidate(task);
             self.runs.moved(task, state);
             self.worker_tasks.moved(task, Some(state), Some(task.state()));
             self.tolerances.moved(task, Some(state), Some(task.state()));

@@ -307,6 +307,12 @@ impl Database {
         Some(Selection { id, is_repeated, tasks, gap })
     }
 
+    /// Returns true if the task, with its present outcome, belongs to the open batch.
+    pub fn is_in_open_batch(&self, task: &Task) -> bool {
+        let last = self.unarchived.as_deref().and_then(|it| it.progress.open).map_or(0, |open| open.last);
+        (1..=last).contains(&task.archive)
+    }
+
     fn form_batch(&mut self, epoch: Epoch) -> Option<()> {
         let unnumbered: Vec<_> = self.unarchived.as_deref()?.first(0..=0, RENUMBERED_BYTES_MAX).collect();
         for (_, id) in unnumbered {

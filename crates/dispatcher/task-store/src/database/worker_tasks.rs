@@ -10,7 +10,8 @@ use super::Database;
 use crate::record::{Account, Task};
 use crate::shares::Shares;
 
-/// Upper bound on the dependencies of one task, including joins and their dependencies.
+/// Upper bound on the dependencies of one task, including those of its joins. It also bounds the joins
+/// themselves.
 pub const INPUTS_MAX: usize = 10_000;
 
 /// [Shared](Shares) limit on the dependencies of unfinished worker tasks, which bounds the memory of their index.
@@ -132,6 +133,11 @@ impl Database {
         self.worker_tasks.consumers_of(id).filter_map(|consumer| self.get(consumer))
     }
 
+    /// Returns the number of these [consumers](Self::consumers).
+    pub fn count_consumers(&self, id: TaskId) -> usize {
+        self.worker_tasks.consumers_of(id).count()
+    }
+
     /// Returns the tasks whose results a task receives: its dependencies in order, with each join replaced by the join's
     /// dependencies. `None` if there are more than [`INPUTS_MAX`].
     pub fn inputs(&self, task: &Task) -> Option<Vec<TaskId>> {
@@ -150,6 +156,20 @@ impl Database {
     /// Returns true if another worker task of this kind with dependencies can be accepted.
     pub fn has_room_for_inputs(&self, kind: &str) -> bool {
         self.worker_tasks.retained.admits(Account::named(kind), 1, RETAINED_MAX)
+    }
+
+    /// Returns true if the worker tasks among `ids` have more dependencies than could ever be accepted
+    /// together.
+    pub fn exceed_inputs_limit(&self, ids: &[TaskId]) -> bool {
+        let mut inputs = Shares::default();
+        for task in ids.iter().filter_map(|id| self.get(*id)).filter(|task| task.is_for_worker()) {
+            let account = Account::named(&task.spec.kind);
+            if !inputs.admits(account, 1, RETAINED_MAX) {
+                return true;
+            }
+            inputs.add(account, self.with_joins(task).map_or(INPUTS_MAX, |all| all.len()));
+        }
+        false
     }
 
     /// Retains the inputs of an unfinished worker task until it finishes. Has no effect on other tasks.
@@ -172,14 +192,16 @@ impl Database {
             stack.extend(task.spec.rules().after.iter().rev().map(|dependency| dependency.task));
         };
         let (mut found, mut stack) = (Vec::new(), Vec::new());
+        let mut joins = 0;
         push(&mut stack, task);
         while let Some(id) = stack.pop() {
-            if found.len() == INPUTS_MAX {
-                return None;
-            }
             found.push(id);
             if let Some(join) = self.get(id).filter(|task| is_join(&task.spec)) {
                 push(&mut stack, join);
+                joins += 1;
+            }
+            if joins.max(found.len() - joins) > INPUTS_MAX {
+                return None;
             }
         }
         Some(found)

@@ -15,6 +15,7 @@ mod notices;
 mod prefixes;
 mod renames;
 mod repairs;
+mod time_slices;
 mod views;
 mod workspaces;
 

@@ -112,7 +112,7 @@ fn a_cancelled_backlog_leaves_a_gap_only_if_the_archive_is_unavailable() {
         set_budget(&mut leader.core, 40_000);
         leader.pass(5_000);
         if is_available {
-            let batch = leader.core.archive_batch().unwrap().unwrap().response;
+            let batch = leader.core.archive_batch().unwrap().unwrap().batch.response;
             assert_eq!((batch.tasks.len(), batch.gap), (200, None));
             leader.core.engine.batch_archived(leader.now(), batch.id, &[]);
         }

@@ -8,6 +8,7 @@ mod fifo;
 mod fixture;
 mod full_log;
 mod incidents;
+mod large_graphs;
 mod outboxes;
 mod results;
 mod run_now;

@@ -35,7 +35,7 @@ fn a_burst_of_successes_leaves_no_decoded_tasks() {
     }
     leader.sync(&mut worker);
     leader.commit(usize::MAX);
-    let batch = leader.core.archive_batch().unwrap().unwrap().response;
+    let batch = leader.core.archive_batch().unwrap().unwrap().batch.response;
     assert_eq!(Vec::from_iter(batch.tasks.iter().map(|it| it.task.result.as_deref())), [Some("7"); 50]);
     leader.pass(100);
     assert_eq!(leader.core.db().iter_except_backlog().count(), 0);

@@ -34,9 +34,10 @@ fn eviction_costs_a_constant_number_of_lookups_per_task() {
         }
         assert!(db.iter().count() as u128 > tasks, "the chain is retained with its failure");
 
-        db.lookups.set(0);
+        let lookups = lifecycle::Progress::default();
+        db.report_to(lookups.clone());
         db.expire(&Retention { bytes: 5_000, ..retention }, now_ms, usize::MAX);
-        let lookups = u128::from(db.lookups.get());
+        let lookups = u128::from(lookups.steps());
         assert!(db.finished_bytes() <= 5_000);
         assert!(lookups < 12 * tasks, "{lookups} lookups for {tasks} tasks");
     }

@@ -13,13 +13,25 @@ pub(crate) struct Limits {
     pub(crate) give_up: Duration,
     /// The time after which the process is terminated.
     pub(crate) end: Duration,
+    /// The age up to which a poll that makes progress counts toward neither limit. It ensures that an endless
+    /// loop is detected.
+    pub(crate) work: Duration,
+}
+
+impl Limits {
+    /// Returns the final part of a poll that counts toward the limits.
+    pub(super) fn stuck_for(&self, blocked: &Blocked) -> Duration {
+        blocked.without_progress_for.max(blocked.blocked_for.saturating_sub(self.work))
+    }
 }
 
 impl Default for Limits {
-    /// Returns 1 s and 4 s. A component normally blocks a thread for some milliseconds, and for some hundred on a busy machine.
-    /// After 4 s, even a disk that hung for a moment has recovered, and a stop is still within its deadline.
+    /// Returns 1 s and 4 s. A component normally blocks a thread for some milliseconds, and for some hundred
+    /// on a busy machine. After 4 s, even a disk that hung for a moment has recovered, and a stop is still
+    /// within its deadline. After 10 s of work, a successor can still take over well within the default fence
+    /// of 30 s.
     fn default() -> Self {
-        Self { give_up: Duration::from_secs(1), end: Duration::from_secs(4) }
+        Self { give_up: Duration::from_secs(1), end: Duration::from_secs(4), work: Duration::from_secs(10) }
     }
 }
 
@@ -32,7 +44,8 @@ pub(super) struct Observation<'a> {
     pub(super) silent: Duration,
     /// Time since a stop began, and whether its deadline is over. `None` if the node is not stopping.
     pub(super) stop: Option<(Duration, bool)>,
-    /// The component that has blocked a thread for the longest time, and the part of that time in which the node could run.
+    /// The poll that has been [stuck](Limits::stuck_for) longest, and the part of that time in which the node
+    /// could run.
     pub(super) blocked: Option<(Blocked, Duration)>,
 }
 
@@ -50,7 +63,7 @@ pub(super) fn decide(seen: &Observation<'_>, limits: &Limits) -> Action {
     let blocked = seen.blocked.as_ref().filter(|(_, awake)| *awake >= limits.give_up);
     let silent = (seen.silent >= limits.give_up).then_some(seen.silent);
     let hang = match (blocked, silent) {
-        (Some(&(Blocked { component, phase, phase_for, what, blocked_for }, _)), _) => {
+        (Some(&(Blocked { component, phase, phase_for, what, blocked_for, .. }, _)), _) => {
             Some(Wedge::Component { component, phase, phase_for, what, blocked_for })
         }
         (None, Some(silent)) => Some(Wedge::Loop { at: seen.at.to_owned(), silent }),
@@ -70,8 +83,6 @@ pub(super) fn decide(seen: &Observation<'_>, limits: &Limits) -> Action {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits { give_up: Duration::from_secs(1), end: Duration::from_secs(4) };
-
     /// Returns the decision as text. The arguments, in tenths of a second, are the loop's silence, a stop's duration and whether
     /// it is overdue, and a block's duration and its unpaused part.
     fn said(silent: u64, stop: Option<(u64, bool)>, blocked: Option<(u64, u64)>) -> String {
@@ -79,7 +90,8 @@ mod tests {
         let block = |(blocked, awake)| {
             let blocked_for = tenths(blocked);
             let (component, phase, what) = ("runner", "Draining", "its loop");
-            (Blocked { component, phase, phase_for: tenths(123), what, blocked_for }, tenths(awake))
+            let (phase_for, without_progress_for) = (tenths(123), blocked_for);
+            (Blocked { component, phase, phase_for, what, blocked_for, without_progress_for }, tenths(awake))
         };
         let seen = Observation {
             at: "running",
@@ -87,7 +99,7 @@ mod tests {
             stop: stop.map(|(took, over)| (tenths(took), over)),
             blocked: blocked.map(block),
         };
-        match decide(&seen, &LIMITS) {
+        match decide(&seen, &Limits::default()) {
             Action::Well => "well".to_owned(),
             Action::GiveUp(trouble) => format!("give up: {trouble}"),
             Action::End(wedge) => format!("end: {wedge}"),

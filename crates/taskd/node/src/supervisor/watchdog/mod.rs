@@ -17,6 +17,9 @@
 //! **Invariant** both limits count only time in which the node could run ([`starvation`]). A node that lacks CPU time loses its
 //! leases by the real clock, and the watchdog only reports it. The deadline of a stop is not extended by starvation.
 //!
+//! **Invariant** a loop that reports progress is not hung during the first 10 s of a poll. The next leader
+//! would have to repeat its work, so a resignation would recur in every term.
+//!
 //! The ZooKeeper client's threads are not watched, because they spin by design while ZooKeeper is unreachable. The node's
 //! authority then expires with its lease, a local timer expires the session, and tasks continue.
 //!
@@ -24,6 +27,7 @@
 //! too.
 
 mod hang;
+mod idle_workers;
 mod pauses;
 mod starvation;
 #[cfg(test)]
@@ -41,6 +45,7 @@ use lifecycle::Mutex;
 
 pub(crate) use self::hang::Limits;
 use self::hang::{Action, Observation, decide};
+use self::idle_workers::IdleWorkers;
 use self::pauses::Pauses;
 use self::starvation::{Cause, Delays, Meter, Starvation};
 pub use self::wedge::{HangPolicy, Wedge};
@@ -201,9 +206,10 @@ impl Watchdog {
         let inner = Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new(), clock });
         let watched = Arc::clone(&inner);
         let meter = Meter::new();
+        let idle_workers = IdleWorkers::new();
         let thread = std::thread::Builder::new()
             .name("taskd-watchdog".to_owned())
-            .spawn(move || watch(&watched, limits, meter, &stalls, &*on_hang))?;
+            .spawn(move || watch(&watched, limits, meter, idle_workers, &stalls, &*on_hang))?;
         Ok(Self { inner, thread: Some(thread) })
     }
 
@@ -229,7 +235,14 @@ impl Drop for Watchdog {
     }
 }
 
-fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetectors, on_hang: &dyn HangPolicy) {
+fn watch(
+    inner: &Inner,
+    limits: Limits,
+    mut meter: Meter,
+    mut idle_workers: IdleWorkers,
+    stalls: &StallDetectors,
+    on_hang: &dyn HangPolicy,
+) {
     // Only pauses of the whole process extend the deadline of a stop.
     let mut pauses = Pauses::default();
     let mut state = inner.state.lock();
@@ -249,22 +262,29 @@ fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetector
             pauses.add(paused, now);
         }
         before = now;
-        let blocked: Vec<_> =
-            stalls.all().into_iter().filter_map(|stalls| Some((stalls, stalls.check(now)?))).collect();
+        let blocked: Vec<_> = stalls
+            .all()
+            .into_iter()
+            .flat_map(|stalls| stalls.check(now).into_iter().map(move |blocked| (stalls, blocked)))
+            .collect();
         let is_loop_late = now.since(state.turned) >= LOOP_LATE_FROM;
         let delays = Delays {
             any: paused.is_some() || is_loop_late || !blocked.is_empty(),
             is_loop_queued: is_loop_late && state.is_waiting,
+            is_working: blocked.iter().any(|(_, blocked)| limits.stuck_for(blocked).is_zero()),
         };
         // The supervisor's loop must not wait while this thread reads files.
         drop(state);
+        if !blocked.is_empty() {
+            idle_workers.wake();
+        }
         let measured = meter.measure(delays, now);
         state = inner.state.lock();
         let lost = paused.map(|paused| (paused, Cause::Paused)).into_iter().chain(measured);
         state.starvation.record(lost.max_by_key(|(lost, _)| *lost), now);
         let blocked = blocked.into_iter().map(|(stalls, blocked)| {
-            let awake = state.starvation.awake(now - blocked.blocked_for);
-            stalls.note_blocked(awake);
+            stalls.note_blocked(state.starvation.awake(now - blocked.blocked_for));
+            let awake = state.starvation.awake(now - limits.stuck_for(&blocked));
             (blocked, awake)
         });
         let look = Observation {

@@ -33,6 +33,8 @@ pub(super) struct Delays {
     pub(super) any: bool,
     /// True if the supervisor's loop is late although it only waits for the runtime to poll it.
     pub(super) is_loop_queued: bool,
+    /// True if a late poll is making progress.
+    pub(super) is_working: bool,
 }
 
 /// Finds out whether delays are caused by a lack of CPU time.
@@ -58,7 +60,7 @@ impl Meter {
     /// Returns the time before `now` that the node has lost, if any.
     pub(super) fn measure(&mut self, delays: Delays, now: Instant) -> Option<(Duration, Cause)> {
         let waiting = (self.waiting(delays.any, now), Cause::Waiting);
-        let backlog = (self.backlog(delays.is_loop_queued, now), Cause::Backlog);
+        let backlog = (self.backlog(delays.is_loop_queued, delays.is_working, now), Cause::Backlog);
         Some(if backlog.0 > waiting.0 { backlog } else { waiting }).filter(|(lost, _)| !lost.is_zero())
     }
 
@@ -73,19 +75,21 @@ impl Meter {
         lost
     }
 
-    /// Returns the time in which the supervisor's loop stayed queued while every worker completed other polls. A worker publishes
-    /// its busy time only between polls, so one that is blocked or spinning prevents this.
-    fn backlog(&mut self, is_loop_queued: bool, now: Instant) -> Duration {
+    /// Returns the time in which the supervisor's loop stayed queued behind a poll that `is_working`, or
+    /// while every worker completed other polls. A worker publishes its busy time only between polls, so one
+    /// that is blocked or spinning prevents this.
+    fn backlog(&mut self, is_loop_queued: bool, is_working: bool, now: Instant) -> Duration {
         let Some(runtime) = self.runtime.as_ref().filter(|_| is_loop_queued) else {
             self.workers = None;
             return Duration::ZERO;
         };
         let busy: Vec<_> =
             (0..runtime.num_workers()).map(|worker| runtime.worker_total_busy_duration(worker)).collect();
-        if self
-            .workers
-            .as_ref()
-            .is_some_and(|(_, before)| before.iter().zip(&busy).any(|(old, new)| old == new))
+        if !is_working
+            && self
+                .workers
+                .as_ref()
+                .is_some_and(|(_, before)| before.iter().zip(&busy).any(|(old, new)| old == new))
         {
             return Duration::ZERO;
         }
@@ -189,8 +193,8 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(5));
             }
         };
-        assert_eq!(meter.backlog(true, at(1_000)), Duration::ZERO);
-        wait(&mut || meter.backlog(true, at(3_000)) == Duration::from_secs(2));
+        assert_eq!(meter.backlog(true, false, at(1_000)), Duration::ZERO);
+        wait(&mut || meter.backlog(true, false, at(3_000)) == Duration::from_secs(2));
 
         let (blocks, is_blocked) = mpsc::channel();
         let (release, released) = mpsc::channel::<()>();
@@ -199,13 +203,13 @@ mod tests {
             released.recv().unwrap_err();
         });
         is_blocked.recv().unwrap();
-        assert_eq!(meter.backlog(false, at(4_000)), Duration::ZERO);
-        assert_eq!(meter.backlog(true, at(5_000)), Duration::ZERO);
+        assert_eq!(meter.backlog(false, false, at(4_000)), Duration::ZERO);
+        assert_eq!(meter.backlog(true, false, at(5_000)), Duration::ZERO);
         let busy = || metrics.worker_total_busy_duration(0) + metrics.worker_total_busy_duration(1);
         let before = busy();
         tasks.spawn(async {});
         wait(&mut || busy() > before);
-        assert_eq!(meter.backlog(true, at(9_000)), Duration::ZERO);
+        assert_eq!(meter.backlog(true, false, at(9_000)), Duration::ZERO);
         drop(release);
     }
 }

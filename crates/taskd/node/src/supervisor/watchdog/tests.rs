@@ -20,7 +20,7 @@ const SOON: Duration = Duration::from_secs(20);
 fn start(end: Duration) -> (Watchdog, StallDetectors, mpsc::Receiver<Wedge>) {
     let (tell, told) = mpsc::channel();
     let (clock, stalls) = (BootClock::shared(), StallDetectors::new(&Failpoints::none()));
-    let limits = Limits { give_up: end / 4, end };
+    let limits = Limits { give_up: end / 4, end, work: end * 2 };
     let dog = Watchdog::start(clock, limits, stalls.clone(), Arc::new(Tell(tell))).unwrap();
     (dog, stalls, told)
 }
@@ -72,7 +72,7 @@ impl Clock for Counted {
 fn a_late_stop_is_noticed_at_its_deadline_although_the_loop_turns() {
     let (tell, told) = mpsc::channel();
     let clock = Arc::new(Counted::default());
-    let limits = Limits { give_up: SOON, end: SOON };
+    let limits = Limits { give_up: SOON, end: SOON, work: SOON };
     let stalls = StallDetectors::new(&Failpoints::none());
     let dog = Watchdog::start(clock.clone(), limits, stalls, Arc::new(Tell(tell))).unwrap();
     let handle = dog.handle();
@@ -149,6 +149,75 @@ fn a_spinning_thread_is_hung() {
     thread.join().unwrap();
 }
 
+/// Starts a loop that reports progress in a single poll, until the other end is dropped. It begins after a
+/// timer, so that it occupies the worker that was waiting for timers.
+fn work(stalls: &StallDetectors) -> (mpsc::Sender<()>, lifecycle::OwnerLoop<()>) {
+    let (release, released) = mpsc::channel::<()>();
+    let progress = stalls.dispatcher.loop_progress();
+    let run = async move {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        while released.recv_timeout(Duration::from_millis(1)) == Err(mpsc::RecvTimeoutError::Timeout) {
+            progress.step();
+        }
+    };
+    (release, lifecycle::OwnerLoop::start(stalls.dispatcher.clone(), BootClock::shared(), run))
+}
+
+#[test]
+fn a_working_loop_is_hung_only_after_the_limit_for_work() {
+    // With one worker, the supervisor's loop is queued behind the working one.
+    for workers in [1, 2] {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(workers)
+            .enable_time()
+            .build()
+            .unwrap();
+        let _entered = runtime.enter();
+        let (dog, stalls, told) = start(Duration::from_secs(3));
+        let (handle, turns) = (dog.handle(), Arc::new(AtomicU64::new(0)));
+        let (supervisor, turned) = (handle.clone(), Arc::clone(&turns));
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(async move {
+            loop {
+                supervisor.turned("running");
+                turned.fetch_add(1, Ordering::SeqCst);
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        });
+        let begun = std::time::Instant::now();
+        let (release, _loop) = work(&stalls);
+        while handle.hang().is_none() {
+            assert!(begun.elapsed() < SOON * 3);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert!(begun.elapsed() >= Duration::from_secs(6), "{workers}: {:?}", handle.hang());
+        assert!(workers == 1 || turns.load(Ordering::SeqCst) > 5, "the idle worker did not run the timers");
+        let wedge = told.recv_timeout(SOON * 3).unwrap();
+        assert!(matches!(wedge, Wedge::Component { component: "dispatcher", .. }), "{wedge}");
+        drop(release);
+    }
+}
+
+#[test]
+fn a_working_loop_does_not_hide_a_blocked_component() {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
+    let _entered = runtime.enter();
+    let (dog, stalls, told) = start(Duration::from_secs(2));
+    let (_working, (release, thread)) = (work(&stalls), block(&stalls));
+    let begun = std::time::Instant::now();
+    let wedge = loop {
+        dog.handle().turned("running");
+        if let Ok(wedge) = told.recv_timeout(Duration::from_millis(5)) {
+            break wedge;
+        }
+        assert!(begun.elapsed() < SOON);
+    };
+    assert!(matches!(wedge, Wedge::Component { component: "runner", .. }), "{wedge}");
+    drop(release);
+    thread.join().unwrap();
+}
+
 #[test]
 fn what_comes_back_in_time_is_forgiven() {
     let (dog, stalls, told) = start(Duration::from_secs(8));
@@ -189,7 +258,7 @@ impl Clock for Leaps {
 fn a_pause_counts_for_nobody_wherever_it_finds_the_watchdog() {
     let (tell, told) = mpsc::channel();
     let clock = Arc::new(Leaps::default());
-    let limits = Limits { give_up: SOON, end: SOON };
+    let limits = Limits { give_up: SOON, end: SOON, work: SOON };
     let stalls = StallDetectors::new(&Failpoints::none());
     let dog = Watchdog::start(clock.clone(), limits, stalls, Arc::new(Tell(tell))).unwrap();
     let handle = dog.handle();
@@ -258,7 +327,7 @@ impl HangPolicy for Count {
 #[test]
 fn a_node_that_hangs_gives_no_sign_of_life() {
     let (clock, policy) = (Arc::new(Fast::default()), Arc::new(Count::default()));
-    let limits = Limits { give_up: Duration::from_millis(500), end: Duration::from_secs(2) };
+    let limits = Limits { give_up: Duration::from_millis(500), end: Duration::from_secs(2), work: SOON };
     let stalls = StallDetectors::new(&Failpoints::none());
     let dog = Watchdog::start(clock.clone(), limits, stalls, policy.clone()).unwrap();
     let begun = std::time::Instant::now();

@@ -40,7 +40,7 @@ fn successful_steps_discard_large_payloads_once_they_are_archived() {
         shop.fail_over();
         if has_archive {
             shop.pass(5_000);
-            let batch = shop.leader.core.archive_batch().unwrap().unwrap().response;
+            let batch = shop.leader.core.archive_batch().unwrap().unwrap().batch.response;
             assert_eq!(batch.tasks.iter().map(|it| it.task.spec.payload.len()).sum::<usize>(), 113_193);
             shop.leader.core.engine.batch_archived(shop.leader.now(), batch.id, &[]);
         }
