@@ -142,7 +142,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "promises is without IO: the crate failsafe sends and stores them"
             } else if from == "task-store"
                 && own.contains(to)
-                && !["coord", "msgpack", "ordered", "proto", "text"].contains(&to)
+                && !["coord", "lifecycle", "msgpack", "ordered", "proto", "text"].contains(&to)
             {
                 "the task database is without IO, and does not know its users"
             } else if to == "taskd" && from != "xtask" && !proof && !EXAMPLES.contains(&from) {

@@ -28,7 +28,6 @@ const PARSERS: &[(&str, &str)] = &[
     ("vip/src/placement/reason.rs", "stored reasons for assignments"),
     // Keys and formats that contain a space.
     ("dispatcher/task-engine/src/start_conditions/locks.rs", "the lock keys of jobs"),
-    ("dispatcher/task-engine/src/start_conditions/renames.rs", "the names of stored entries"),
     ("vip/addresses/src/local_db.rs", "the checksum line of a stored file"),
     // Texts of other programs and libraries.
     ("archive/src/store/credentials.rs", "shell syntax in a credentials file"),

@@ -50,8 +50,9 @@ impl Driver {
 
     fn submit_slice(&mut self, now: Now, mut request: Submitting) {
         let slice = self.core.engine.settings().time_slices.times(SLICES).start(usize::MAX);
-        let is_complete =
-            self.with_room(|core, room| request.batch.advance(&mut core.engine, now, room, slice));
+        let is_complete = self.with_room(|core, room| {
+            request.batch.advance(slice, |task, body| core.engine.submit_one(now, task, body, room))
+        });
         for reason in self.core.engine.take_rejections() {
             self.parts.metrics.count_rejected(reason, 1);
         }

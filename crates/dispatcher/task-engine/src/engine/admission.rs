@@ -157,7 +157,8 @@ impl Engine {
         room: &mut u64,
     ) -> Vec<Submitted> {
         let mut batch = SubmissionBatch::new(submissions);
-        batch.advance(self, now, room, TimeSlices::default().start(usize::MAX));
+        let unlimited = TimeSlices::default().start(usize::MAX);
+        batch.advance(unlimited, |submission, body| self.submit_one(now, submission, body, room));
         batch.into_responses()
     }
 
@@ -179,7 +180,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn submit_one(
+    /// Like [`submit`](Self::submit), for one task of a [`SubmissionBatch`].
+    pub fn submit_one(
         &mut self,
         now: Now,
         submission: Submission,

@@ -4,11 +4,8 @@ use std::collections::BTreeMap;
 
 use coord::log::BodyRef;
 use lifecycle::TimeSlice;
-use placement::Now;
 use proto::TaskId;
 use proto::api::{Submission, Submitted};
-
-use super::Engine;
 
 /// A request whose tasks are submitted in their order.
 #[derive(Debug)]
@@ -27,9 +24,12 @@ impl SubmissionBatch {
         Self { pending: submissions.into_iter(), known: BTreeMap::new(), responses }
     }
 
-    /// Submits tasks until `slice` is over; see [`Engine::submit`]. Returns true if all tasks have a
-    /// response.
-    pub fn advance(&mut self, engine: &mut Engine, now: Now, room: &mut u64, mut slice: TimeSlice) -> bool {
+    /// Passes tasks to `submit` until `slice` is over. Returns true if all tasks have a response.
+    pub fn advance(
+        &mut self,
+        mut slice: TimeSlice,
+        mut submit: impl FnMut(Submission, Option<BodyRef>) -> Submitted,
+    ) -> bool {
         while !slice.is_over()
             && let Some((mut submission, body)) = self.pending.next()
         {
@@ -41,7 +41,7 @@ impl SubmissionBatch {
             for dependency in submission.spec.rules.iter_mut().flat_map(|rules| &mut rules.after) {
                 dependency.task = self.known.get(&dependency.task).copied().unwrap_or(dependency.task);
             }
-            let response = engine.submit_one(now, submission, body, room);
+            let response = submit(submission, body);
             if let Submitted::Existing { id, .. } = response
                 && id != requested_id
             {
