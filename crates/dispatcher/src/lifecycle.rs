@@ -139,7 +139,7 @@ async fn begin(
     if config.failpoints.injects(Bug::RestartFence) {
         prune_revocations(&mut db);
     }
-    db.report_to(config.stalls.loop_progress());
+    db.report_to(lifecycle::LongPoll::loop_progress(&config.stalls));
     db.granted(config.fence_after);
     if db.is_dirty() {
         // No heartbeat may be acknowledged before the log contains the longest right to run.

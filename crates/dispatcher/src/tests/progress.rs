@@ -102,7 +102,7 @@ async fn slow_requests_are_spread_over_several_turns_in_their_order() {
 async fn work_on_tasks_is_reported_to_the_stall_detector() {
     let (log, stalls) = (MemoryLog::new(), lifecycle::StallDetector::default());
     let term = lead_with(&log, TokioClock::start(), 1, &[], |config| config.stalls = stalls.clone()).await;
-    let before = stalls.loop_progress().steps();
+    let before = lifecycle::LongPoll::loop_progress(&stalls).steps();
     term.handle.submit((1..=20).map(|id| task(id, "wait")).collect()).await.expect("leads");
-    assert!(stalls.loop_progress().steps() >= before + 20);
+    assert!(lifecycle::LongPoll::loop_progress(&stalls).steps() >= before + 20);
 }

@@ -19,7 +19,7 @@ pub use blocking::{Blocking, spawn_blocking};
 pub use mutex::Mutex;
 pub use owner::{Ended, OwnerLoop};
 pub use progress::Progress;
-pub use stalls::{Blocked, StallDetector, Watched};
+pub use stalls::{Blocked, LongPoll, StallDetector, Watched};
 pub use time_slice::{TimeSlice, TimeSlices};
 pub use yielding::yielding;
 

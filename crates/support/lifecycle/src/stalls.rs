@@ -85,8 +85,28 @@ pub struct Blocked {
     pub what: &'static str,
     /// Lower bound on the time for which the thread has been blocked, measured from the first check that observed this poll.
     pub blocked_for: Duration,
-    /// The part of `blocked_for` since the task last [reported progress](StallDetector::loop_progress).
+}
+
+/// A [`Blocked`] poll with its progress. Its functions are not methods of [`StallDetector`], because that
+/// type is part of the public API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LongPoll {
+    /// The report on the poll.
+    pub blocked: Blocked,
+    /// The final part of the poll, in which it has reported no progress.
     pub without_progress_for: Duration,
+}
+
+impl LongPoll {
+    /// Like [`StallDetector::check`], but returns all futures that block their threads.
+    pub fn all(stalls: &StallDetector, now: Instant) -> Vec<Self> {
+        stalls.long_polls(now)
+    }
+
+    /// Returns the counter with which a component's [loop](crate::OwnerLoop) shows that a poll is working.
+    pub fn loop_progress(stalls: &StallDetector) -> Progress {
+        stalls.0.loop_progress.clone()
+    }
 }
 
 impl fmt::Display for Blocked {
@@ -130,13 +150,8 @@ impl StallDetector {
         self.register(what, None, future)
     }
 
-    /// Returns the counter with which the component's [loop](crate::OwnerLoop) shows that a long poll is still working.
-    pub fn loop_progress(&self) -> Progress {
-        self.0.loop_progress.clone()
-    }
-
     pub(crate) fn watch_loop<F: Future>(&self, future: F) -> Watched<F> {
-        self.register("main loop", Some(self.loop_progress()), future)
+        self.register("main loop", Some(LongPoll::loop_progress(self)), future)
     }
 
     fn register<F: Future>(&self, what: &'static str, progress: Option<Progress>, future: F) -> Watched<F> {
@@ -154,12 +169,17 @@ impl StallDetector {
         Watched { future, count, stalls: self.clone() }
     }
 
-    /// Returns the futures that block their threads. A future counts as blocking if one poll has lasted since an earlier check.
-    /// This function must be called regularly from a thread outside of the runtime, because a blocked runtime could not call it.
-    pub fn check(&self, now: Instant) -> Vec<Blocked> {
+    /// Returns the future that has blocked its thread for the longest time; `None` if no future does. A future counts as blocking
+    /// if one poll has lasted since an earlier check. This function must be called regularly from a thread outside of the
+    /// runtime, because a blocked runtime could not call it.
+    pub fn check(&self, now: Instant) -> Option<Blocked> {
+        self.long_polls(now).into_iter().map(|poll| poll.blocked).max_by_key(|blocked| blocked.blocked_for)
+    }
+
+    fn long_polls(&self, now: Instant) -> Vec<LongPoll> {
         let mut state = self.0.state.lock();
         let (phase, phase_since) = (state.phase, state.phase_since);
-        let mut blocked = Vec::new();
+        let mut polls = Vec::new();
         for seen in &mut state.tasks {
             let count = seen.count.upgrade().map_or(0, |count| count.load(Ordering::Acquire));
             if count % 2 == 0 {
@@ -174,16 +194,16 @@ impl StallDetector {
             if inside.steps != steps {
                 (inside.steps, inside.stepped) = (steps, now);
             }
-            blocked.push(Blocked {
+            let blocked = Blocked {
                 component: self.0.component,
                 phase: inside.phase,
                 phase_for: inside.phase_since.map(|since| now.since(since)).unwrap_or_default(),
                 what: seen.what,
                 blocked_for: now.since(inside.since),
-                without_progress_for: now.since(inside.stepped),
-            });
+            };
+            polls.push(LongPoll { blocked, without_progress_for: now.since(inside.stepped) });
         }
-        blocked
+        polls
     }
 
     /// Returns the name of the component.
@@ -268,23 +288,23 @@ mod tests {
             inside.send(()).unwrap();
             released.recv().unwrap();
         });
-        assert_eq!(stalls.check(at(2)), [], "not polled yet");
+        assert_eq!(stalls.check(at(2)), None, "not polled yet");
         let thread = std::thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(watched);
         });
         is_inside.recv().unwrap();
-        assert_eq!(stalls.check(at(3)), [], "the first check begins to measure");
+        assert_eq!(stalls.check(at(3)), None, "the first check begins to measure");
         stalls.phase("Draining", at(4));
-        let blocked = stalls.check(at(7)).remove(0);
+        let blocked = stalls.check(at(7)).unwrap();
         assert_eq!(
             blocked.to_string(),
             "runner has blocked a thread in \"driver\" for 4.0 s (in phase Running for 6.0 s)"
         );
         stalls.forget();
-        assert_eq!(stalls.check(at(8)), [], "forgotten");
+        assert_eq!(stalls.check(at(8)), None, "forgotten");
         release.send(()).unwrap();
         thread.join().unwrap();
-        assert_eq!(stalls.check(at(30)), [], "over");
+        assert_eq!(stalls.check(at(30)), None, "over");
     }
 
     #[test]
@@ -292,13 +312,15 @@ mod tests {
         let stalls = StallDetector::new("dispatcher", Failpoints::none());
         let checks = async {
             stalls.check(at(1));
-            stalls.loop_progress().step();
+            LongPoll::loop_progress(&stalls).step();
             stalls.check(at(3));
-            stalls.check(at(4))
+            LongPoll::all(&stalls, at(4))
         };
         let mut both = Box::pin(stalls.watch("a query", stalls.watch_loop(checks)));
         let Poll::Ready(blocked) = futures_poll(&mut both) else { panic!("nothing is awaited") };
-        let seconds = |it: &Blocked| (it.what, it.blocked_for.as_secs(), it.without_progress_for.as_secs());
+        let seconds = |it: &LongPoll| {
+            (it.blocked.what, it.blocked.blocked_for.as_secs(), it.without_progress_for.as_secs())
+        };
         assert_eq!(Vec::from_iter(blocked.iter().map(seconds)), [("main loop", 3, 1), ("a query", 3, 3)]);
     }
 
@@ -307,7 +329,7 @@ mod tests {
         let stalls = StallDetector::new("runner", Failpoints::none());
         let mut watched = Box::pin(stalls.watch("driver", std::future::pending::<()>()));
         assert!(futures_poll(&mut watched).is_pending());
-        assert_eq!((stalls.check(at(1)), stalls.check(at(60))), (vec![], vec![]));
+        assert_eq!((stalls.check(at(1)), stalls.check(at(60))), (None, None));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lifecycle::Blocked;
+use lifecycle::{Blocked, LongPoll};
 
 use super::Wedge;
 
@@ -20,8 +20,8 @@ pub(crate) struct Limits {
 
 impl Limits {
     /// Returns the final part of a poll that counts toward the limits.
-    pub(super) fn stuck_for(&self, blocked: &Blocked) -> Duration {
-        blocked.without_progress_for.max(blocked.blocked_for.saturating_sub(self.work))
+    pub(super) fn stuck_for(&self, poll: &LongPoll) -> Duration {
+        poll.without_progress_for.max(poll.blocked.blocked_for.saturating_sub(self.work))
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) fn decide(seen: &Observation<'_>, limits: &Limits) -> Action {
     let blocked = seen.blocked.as_ref().filter(|(_, awake)| *awake >= limits.give_up);
     let silent = (seen.silent >= limits.give_up).then_some(seen.silent);
     let hang = match (blocked, silent) {
-        (Some(&(Blocked { component, phase, phase_for, what, blocked_for, .. }, _)), _) => {
+        (Some(&(Blocked { component, phase, phase_for, what, blocked_for }, _)), _) => {
             Some(Wedge::Component { component, phase, phase_for, what, blocked_for })
         }
         (None, Some(silent)) => Some(Wedge::Loop { at: seen.at.to_owned(), silent }),
@@ -90,8 +90,7 @@ mod tests {
         let block = |(blocked, awake)| {
             let blocked_for = tenths(blocked);
             let (component, phase, what) = ("runner", "Draining", "its loop");
-            let (phase_for, without_progress_for) = (tenths(123), blocked_for);
-            (Blocked { component, phase, phase_for, what, blocked_for, without_progress_for }, tenths(awake))
+            (Blocked { component, phase, phase_for: tenths(123), what, blocked_for }, tenths(awake))
         };
         let seen = Observation {
             at: "running",

@@ -41,7 +41,7 @@ use std::time::Duration;
 
 use clock::{Instant, SharedClock};
 use coord::LeaseFlag;
-use lifecycle::Mutex;
+use lifecycle::{LongPoll, Mutex};
 
 pub(crate) use self::hang::Limits;
 use self::hang::{Action, Observation, decide};
@@ -265,13 +265,13 @@ fn watch(
         let blocked: Vec<_> = stalls
             .all()
             .into_iter()
-            .flat_map(|stalls| stalls.check(now).into_iter().map(move |blocked| (stalls, blocked)))
+            .flat_map(|stalls| LongPoll::all(stalls, now).into_iter().map(move |poll| (stalls, poll)))
             .collect();
         let is_loop_late = now.since(state.turned) >= LOOP_LATE_FROM;
         let delays = Delays {
             any: paused.is_some() || is_loop_late || !blocked.is_empty(),
             is_loop_queued: is_loop_late && state.is_waiting,
-            is_working: blocked.iter().any(|(_, blocked)| limits.stuck_for(blocked).is_zero()),
+            is_working: blocked.iter().any(|(_, poll)| limits.stuck_for(poll).is_zero()),
         };
         // The supervisor's loop must not wait while this thread reads files.
         drop(state);
@@ -282,10 +282,10 @@ fn watch(
         state = inner.state.lock();
         let lost = paused.map(|paused| (paused, Cause::Paused)).into_iter().chain(measured);
         state.starvation.record(lost.max_by_key(|(lost, _)| *lost), now);
-        let blocked = blocked.into_iter().map(|(stalls, blocked)| {
-            stalls.note_blocked(state.starvation.awake(now - blocked.blocked_for));
-            let awake = state.starvation.awake(now - limits.stuck_for(&blocked));
-            (blocked, awake)
+        let blocked = blocked.into_iter().map(|(stalls, poll)| {
+            stalls.note_blocked(state.starvation.awake(now - poll.blocked.blocked_for));
+            let awake = state.starvation.awake(now - limits.stuck_for(&poll));
+            (poll.blocked, awake)
         });
         let look = Observation {
             at: &state.at,

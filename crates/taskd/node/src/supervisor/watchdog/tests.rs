@@ -153,7 +153,7 @@ fn a_spinning_thread_is_hung() {
 /// timer, so that it occupies the worker that was waiting for timers.
 fn work(stalls: &StallDetectors) -> (mpsc::Sender<()>, lifecycle::OwnerLoop<()>) {
     let (release, released) = mpsc::channel::<()>();
-    let progress = stalls.dispatcher.loop_progress();
+    let progress = LongPoll::loop_progress(&stalls.dispatcher);
     let run = async move {
         tokio::time::sleep(Duration::from_millis(20)).await;
         while released.recv_timeout(Duration::from_millis(1)) == Err(mpsc::RecvTimeoutError::Timeout) {
