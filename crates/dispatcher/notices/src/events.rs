@@ -76,6 +76,7 @@ impl Notices {
     /// Raises the notices for the tasks that have finished in this turn.
     pub fn report_outcomes(&mut self, engine: &mut Control<'_>) {
         self.observe(engine);
+        self.outbox.begin_batch();
         for id in std::mem::take(&mut self.finished) {
             self.late.clear(id);
             self.overlong.clear(id);
@@ -123,6 +124,7 @@ impl Notices {
                 _ => {}
             }
         }
+        self.outbox.end_batch(engine);
     }
 
     /// Reports that a successful command of a schedule has printed output.

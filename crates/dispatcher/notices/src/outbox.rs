@@ -1,6 +1,6 @@
 //! The notices that wait for delivery. Each is an entry in the log, and remains there until its delivery is confirmed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordered::CollectMap as _;
 use proto::notify::{Notice, VARIOUS};
@@ -32,6 +32,8 @@ pub(crate) struct Outbox {
     /// The notices of each target that has any, by ID, each with its [`source`].
     targets: BTreeMap<String, BTreeMap<u64, (Account, Notice)>>,
     len: usize,
+    /// During a batch, the IDs of each target's notices whose merged events are not written yet.
+    batch: Option<BTreeMap<String, BTreeSet<u64>>>,
 }
 
 fn entry_name(target: &str, id: u64) -> String {
@@ -100,8 +102,25 @@ impl Outbox {
                 self.len += 1;
             }
         }
-        engine.put_entry(Owner::Notices, &entry_name(target, notice.id), &notice);
+        match self.batch.as_mut().filter(|_| earlier.is_some()) {
+            Some(batch) => _ = batch.entry(target.to_owned()).or_default().insert(notice.id),
+            None => engine.put_entry(Owner::Notices, &entry_name(target, notice.id), &notice),
+        }
         waiting.insert(notice.id, (source, notice));
+    }
+
+    /// Postpones the writes of merged notices until [`end_batch`](Self::end_batch). A flood of events then
+    /// encodes each notice once, instead of once per event.
+    pub(crate) fn begin_batch(&mut self) {
+        self.batch = Some(BTreeMap::new());
+    }
+
+    pub(crate) fn end_batch(&mut self, engine: &mut Control<'_>) {
+        for (target, ids) in self.batch.take().unwrap_or_default() {
+            for (_, notice) in ids.iter().filter_map(|id| self.targets.get(&target)?.get(id)) {
+                engine.put_entry(Owner::Notices, &entry_name(&target, notice.id), notice);
+            }
+        }
     }
 
     /// Removes `count` events of a notice. Those that were merged into it during its delivery remain. If recipients were

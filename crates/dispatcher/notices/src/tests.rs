@@ -117,6 +117,17 @@ fn a_merged_notice_follows_the_notices_before_its_latest_event() {
 }
 
 #[test]
+fn the_next_leader_has_all_events_that_were_merged_in_one_turn() {
+    let mut log = Log::default();
+    let (mut engine, mut notices) = leader(&mut log);
+    (0..300).for_each(|_| finish(&mut engine, NOW.wall_ms, TaskState::Failed));
+    report(&mut engine, &mut notices);
+    log.commit(&mut engine);
+    let recovered = leader(&mut log).1.notices_of("ops");
+    assert_eq!((recovered.len(), recovered.iter().map(|notice| notice.count).sum::<u64>()), (256, 300));
+}
+
+#[test]
 fn a_kind_beyond_the_limit_is_named_until_idle_kinds_have_made_room() {
     let (mut engine, mut notices) = leader(&mut Log::default());
     let route = Route { failing_after_ms: Some(2_000), ..Route::default() };
