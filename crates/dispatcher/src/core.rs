@@ -31,6 +31,7 @@ use std::time::Duration;
 use attempts::Fence;
 use coord::log::Change;
 use notices::{Failure, Hooks, Notices};
+use proto::NodeId;
 use rand::rngs::StdRng;
 use runs::Runs;
 use schedules::Schedules;
@@ -66,6 +67,8 @@ pub(crate) struct Core {
     /// The node events that the feed has not collected yet.
     node_events: Vec<FeedEvent>,
     nodes_seen: NodesSeen,
+    /// The first node for whose start requests the previous turn had no time.
+    next_runner: Option<NodeId>,
 }
 
 impl Core {
@@ -98,6 +101,7 @@ impl Core {
             feed_cursor: EventCursor::default(),
             node_events: Vec::new(),
             nodes_seen: NodesSeen::new(now.at + fresh),
+            next_runner: None,
         }
     }
 

@@ -330,8 +330,8 @@ impl Driver {
         now
     }
 
-    /// Handles all commits, call results, reports and requests that are ready, so that a busy channel cannot starve the others.
-    /// Requests for which the turn has no time remain in `taken`.
+    /// Handles the commits, call results, reports and requests that are ready, so that a busy channel cannot
+    /// starve the others. Requests for which the turn has no time remain in `taken`.
     fn catch_up(&mut self, reported: &mut Vec<Event>, taken: &mut Vec<Event>) {
         self.write_limit = self.parts.log.status().limit.filter(|limit| limit.refuses());
         while !self.groups.is_empty()
@@ -339,9 +339,14 @@ impl Driver {
         {
             self.committed(result);
         }
-        while let Some(done) = self.io.try_join_next() {
+        // The remaining results wake the loop again.
+        let mut slice = self.core.engine.settings().time_slices.start(usize::MAX);
+        while !slice.is_over()
+            && let Some(done) = self.io.try_join_next()
+        {
             let now = self.now();
             self.done(now, done);
+            slice.spend(1);
         }
         more(&mut self.parts.reports, reported);
         if self.accepting() {
@@ -350,12 +355,7 @@ impl Driver {
         let now = self.now();
         let has_outcomes = reported.iter().any(|event| event.class == Class::Outcomes);
         // Like a tick, the purge precedes the events, so that it sees no task that they finish.
-        if has_outcomes
-            && !self.broken
-            && self.parts.lease.holds()
-            && self.purging.report()
-            && self.may_purge()
-        {
+        if has_outcomes && !self.broken && self.parts.lease.holds() && self.purging.report() {
             self.purged_ms = now.wall_ms;
             self.core.purge(now);
         }
@@ -441,7 +441,7 @@ impl Driver {
                 self.measured_ms = now.wall_ms;
                 self.core.engine.measure(self.parts.log.status(), self.parts.log.reserve());
             }
-            let purges = self.purging.tick() && self.may_purge();
+            let purges = self.purging.tick();
             if purges {
                 self.purged_ms = now.wall_ms;
             }

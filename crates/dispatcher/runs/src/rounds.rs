@@ -22,6 +22,10 @@ const WORK_MAX: usize = 1_000;
 /// Interval between checks of absent nodes, of boots, and of runs that could not create a task.
 const SCAN_PAUSE: Duration = Duration::from_secs(1);
 
+/// Time for which the retry of postponed runs waits for a turn to reach the newest due run. Older runs that
+/// stay busy can prevent that indefinitely.
+const PASS_MAX: Duration = Duration::from_secs(10);
+
 impl Runs {
     /// Rebuilds the active runs from the log. Each run is a step of `progress`.
     pub fn recover(engine: &mut Control<'_>, now: Now, progress: &lifecycle::Progress) -> Self {
@@ -84,10 +88,10 @@ impl Runs {
             self.next_scan = now.at + SCAN_PAUSE;
             // On a slow leader, the oldest runs would otherwise be due again before the newer ones had a
             // turn.
-            if self.pass_end.is_none() {
+            if self.pass_end.is_none_or(|(_, began)| now.at.since(began) >= PASS_MAX) {
                 self.due.append(&mut self.postponed);
                 self.due.extend(self.workflows.waiting());
-                self.pass_end = self.due.last().copied();
+                self.pass_end = self.due.last().map(|last| (*last, now.at));
             }
             self.retain_leftovers(engine);
             self.review_setups(engine, now);
@@ -137,7 +141,7 @@ impl Runs {
                 work.spend(1);
             }
         }
-        self.pass_end.take_if(|end| !work.is_over() || last >= Some(*end));
+        self.pass_end.take_if(|(end, _)| !work.is_over() || last >= Some(*end));
     }
 
     fn next_due_run(&self, after: Option<Position>) -> Option<Position> {

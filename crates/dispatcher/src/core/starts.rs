@@ -33,7 +33,13 @@ impl Core {
         // The responses to these batches wake the loop for the remaining nodes.
         let mut slice = self.engine.settings().time_slices.start(usize::MAX);
         let mut batches = Vec::new();
-        for node in self.engine.take_outboxes() {
+        let mut nodes = Vec::from_iter(self.engine.take_outboxes());
+        let served = self.next_runner.take().map_or(0, |next| nodes.partition_point(|node| *node < next));
+        nodes.rotate_left(served);
+        for node in nodes {
+            if slice.is_over() && self.next_runner.is_none() {
+                self.next_runner = Some(node.clone());
+            }
             while !slice.is_over()
                 && let Some(batch) = self.next_batch(now, &node)
             {

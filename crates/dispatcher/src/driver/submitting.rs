@@ -42,12 +42,6 @@ impl Driver {
         !self.submitting.is_empty()
     }
 
-    /// Returns false while a request is unfinished, because its remaining tasks may need the results of its
-    /// first ones.
-    pub(super) fn may_purge(&self) -> bool {
-        self.submitting.is_empty()
-    }
-
     fn submit_slice(&mut self, now: Now, mut request: Submitting) {
         let slice = self.core.engine.settings().time_slices.times(SLICES).start(usize::MAX);
         let is_complete = self.with_room(|core, room| {
@@ -59,6 +53,8 @@ impl Driver {
         if is_complete {
             self.acknowledge(request.reply, Ok(request.batch.into_responses()));
         } else {
+            // The remaining tasks may need the results of the first ones.
+            request.batch.task_ids().for_each(|id| self.core.engine.hold(id, task_store::WAITER));
             self.submitting.push_back(request);
         }
     }

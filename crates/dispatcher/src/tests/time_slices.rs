@@ -22,10 +22,15 @@ impl Clock for Slow {
 }
 
 async fn slow_leader(log: &MemoryLog) -> Term {
+    slow_leader_with(log, |_| ()).await
+}
+
+async fn slow_leader_with(log: &MemoryLog, change: impl FnOnce(&mut Config)) -> Term {
     lead_with(log, TokioClock::start(), 1, &[], |config| {
         config.clock = Arc::new(Slow(TokioClock::start(), AtomicU64::new(0)));
         config.levels = watch::channel(Arc::new(Levels { cluster: 3, members: Vec::new() })).1;
         config.archive_backlog_bytes = Some(1 << 20);
+        change(config);
     })
     .await
 }
@@ -73,6 +78,31 @@ async fn an_interrupted_submission_has_an_unknown_result_and_can_be_repeated() {
         matches!(responses[..], [Submitted::Existing { .. }, .., Submitted::Accepted { .. }]),
         "{responses:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_submission_protects_only_its_own_tasks_from_the_purge() {
+    let Term { handle, dispatcher: _dispatcher, .. } = slow_leader_with(&MemoryLog::new(), |config| {
+        (config.archive_backlog_bytes, config.queue_tasks_max) = (None, 1_000);
+        (config.retention.age, config.retention.state_age) = (Duration::ZERO, Duration::ZERO);
+    })
+    .await;
+    let other = submit(&handle, task(999, "wait")).await;
+    let batch = tasks(200);
+    let (first, last) = (batch[0].id, batch[199].id);
+    let observe = async {
+        for id in [first, other] {
+            handle.cancel(id.to_string()).await.expect("cancelled");
+        }
+        for _ in 0..10 {
+            tokio::time::advance(Duration::from_millis(100)).await;
+            handle.show(first.to_string()).await.expect("retained");
+        }
+        assert!(handle.show(other.to_string()).await.is_err(), "no task was purged");
+        assert!(handle.show(last.to_string()).await.is_err(), "the submission has ended");
+    };
+    let (submitted, ()) = tokio::join!(biased; handle.submit(batch), observe);
+    assert_eq!(submitted.expect("leads").len(), 200);
 }
 
 #[tokio::test(start_paused = true)]

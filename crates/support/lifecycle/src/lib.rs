@@ -2,8 +2,8 @@
 //!
 //! A component is a typestate (`Runner<Booting>`, `Runner<Running>` …) around one owner loop. [`OwnerLoop`] starts that loop and
 //! terminates it within a deadline. [`StallDetector`] reports tasks of the component that block their thread to a watchdog
-//! outside of the runtime. [`Progress`] distinguishes slow work from hung work, and a [`TimeSlice`] or [`yielding()`] keeps it
-//! from delaying others.
+//! outside of the runtime. [`Progress`] distinguishes slow work from hung work, and a [`TimeSlice`] or
+//! [`yielding()`] keeps it from delaying others.
 
 mod blocking;
 mod mutex;

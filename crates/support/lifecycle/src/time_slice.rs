@@ -1,12 +1,14 @@
 //! Limits on the work that a loop does before it lets other work run.
 //!
-//! A limit on the number of items is not enough, because one item can cost a thousand times as much as another.
+//! A limit on the number of items is not enough, because one item can cost a thousand times as much as
+//! another.
 
 use std::time::Duration;
 
 use clock::{Instant, SharedClock};
 
-/// Starts time slices of one duration. The default value limits only the number of items, so tests are deterministic.
+/// Starts time slices of one duration. The default value limits only the number of items, so tests are
+/// deterministic.
 #[derive(Clone, Debug, Default)]
 pub struct TimeSlices(Option<(SharedClock, Duration)>);
 
@@ -28,7 +30,8 @@ impl TimeSlices {
     }
 }
 
-/// The work that a loop may still do. Only [`spend`](Self::spend) ends a slice, so each one completes at least one item.
+/// The work that a loop may still do. Only [`spend`](Self::spend) ends a slice, so each one completes at
+/// least one item.
 #[derive(Debug)]
 pub struct TimeSlice {
     left: usize,

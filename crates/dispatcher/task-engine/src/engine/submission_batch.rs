@@ -53,6 +53,14 @@ impl SubmissionBatch {
         self.pending.len() == 0
     }
 
+    /// Returns the IDs of the tasks that have been accepted or found so far.
+    pub fn task_ids(&self) -> impl Iterator<Item = TaskId> {
+        self.responses.iter().filter_map(|response| match response {
+            Submitted::Accepted { id } | Submitted::Existing { id, .. } => Some(*id),
+            Submitted::Refused(_) => None,
+        })
+    }
+
     /// Returns the responses of the tasks that have been submitted.
     pub fn into_responses(self) -> Vec<Submitted> {
         self.responses

@@ -88,3 +88,26 @@ fn postponed_runs_do_not_starve_a_newer_one() {
     }
     assert_eq!(leader.task(id).state(), TaskState::Running);
 }
+
+#[test]
+fn a_busy_run_does_not_prevent_the_retry_of_a_postponed_one() {
+    let steps = (0..60).map(|index| step(&format!("s{index}"), &[])).collect();
+    let mut leader = slow_leader(valid_job(steps));
+    let turn = |leader: &mut Leader, ms, room| {
+        (leader.cluster.ms, leader.cluster.room) = (leader.cluster.ms + ms, room);
+        let changes = leader.decide();
+        leader.write(changes);
+    };
+    leader.cluster.room = 0;
+    let postponed = leader.submit(call());
+    leader.cluster.room = u64::MAX;
+    for _ in 0..2 {
+        assert!(matches!(leader.try_submit(call()), Submitted::Accepted { .. }));
+    }
+    (0..6).for_each(|_| turn(&mut leader, 0, u64::MAX));
+    (0..2).for_each(|_| turn(&mut leader, 1_000, 0));
+    let steps = |leader: &Leader| leader.cluster.core.db().steps_of(leader.task(postponed)).count();
+    assert_eq!(steps(&leader), 0);
+    (0..15).for_each(|_| turn(&mut leader, 1_000, u64::MAX));
+    assert!(steps(&leader) > 0);
+}

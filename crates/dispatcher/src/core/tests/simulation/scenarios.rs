@@ -304,3 +304,20 @@ fn a_planned_restart_has_its_time_and_no_more() {
         assert_eq!(world.core.db().meta().usual(), Duration::from_millis(FENCE_MS));
     }
 }
+
+#[test]
+fn a_busy_node_does_not_take_the_time_for_the_start_requests_of_others() {
+    let mut world = SimulatedCluster::new();
+    (0..NODES).for_each(|index| world.beat(index));
+    let assign = |world: &mut SimulatedCluster| {
+        world.core.engine.internals().settings.time_slices = lifecycle::TimeSlices::default();
+        (0..NODES).for_each(|_| world.submit(2));
+        world.core.dispatch(world.now());
+        world.write(Vec::new(), None);
+        world.commit_all();
+        world.core.engine.internals().settings.time_slices = task_engine::testing::shortest_slices();
+        Vec::from_iter(world.core.next_batches(world.now()).into_iter().map(|batch| batch.node))
+    };
+    let (first, second) = (assign(&mut world), assign(&mut world));
+    assert!(first.len() == 1 && second.len() == 1 && first != second, "{first:?} {second:?}");
+}
