@@ -79,7 +79,6 @@ impl Core {
         Demand {
             now,
             db: self.db(),
-            jobs: self.engine.jobs(),
             fleet: self.engine.fleet(),
             log_space: self.engine.log_space(),
             conditions: self.engine.start_conditions(),

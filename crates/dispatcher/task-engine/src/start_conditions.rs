@@ -49,6 +49,8 @@ pub struct StartConditions {
     holders: BTreeMap<String, BTreeSet<AttemptId>>,
     /// The held locks of jobs and schedules that have been removed; see [`renames`].
     removed_keys: BTreeSet<String>,
+    /// True if a job or schedule has changed since the waits for `removed_keys` were checked.
+    has_changed_definitions: bool,
     lock_order: LockOrder,
     groups: Groups,
     rates: Rates,

@@ -24,6 +24,9 @@ use crate::values::starts::need_of;
 /// Number of steps after which an assignment pass yields, so that other requests are not delayed.
 const STEPS_MAX: usize = 4_096;
 
+/// Number of steps between two checks of a pass's time limit.
+const STEPS_PER_CHECK: usize = 16;
+
 /// The action for a task that has its turn and waits for no lock, limit or rate.
 enum Action {
     /// Reserves a node until it has enough free slots.
@@ -46,6 +49,9 @@ impl Engine {
     /// Fires due timers, delivers task completions to their dependents, and checks for nodes that have left the cluster. Returns
     /// true if work remains for the next call.
     pub(crate) fn catch_up(&mut self, now: Now) -> bool {
+        for key in self.start_conditions.take_keys_to_recheck() {
+            self.recheck_lock(&key);
+        }
         self.fire_timers(now);
         self.deliver_completions(now);
         self.requeue_gone_members(now);
@@ -59,8 +65,9 @@ impl Engine {
             return false;
         }
         self.dispatch_due = false;
-        let reserved = self.begin_pass();
-        for _ in 0..STEPS_MAX + reserved {
+        let mut until_check = self.begin_pass() + STEPS_PER_CHECK;
+        let mut slice = self.settings.time_slices.start(STEPS_MAX);
+        while !slice.is_over() {
             if !self.fleet.any_free() {
                 return false;
             }
@@ -69,6 +76,11 @@ impl Engine {
                 Some(Next::Limit(limit)) => self.queue.admit(&limit),
                 Some(Next::Node(node)) => self.offer(&node),
                 None => return false,
+            }
+            until_check -= 1;
+            if until_check == 0 {
+                slice.spend(STEPS_PER_CHECK);
+                until_check = STEPS_PER_CHECK;
             }
         }
         self.dispatch_due = true;

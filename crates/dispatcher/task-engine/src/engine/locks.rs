@@ -64,11 +64,9 @@ impl Engine {
     }
 
     /// Makes the tasks that wait for a job or schedule that is being changed, or for a removed one, check
-    /// their locks again.
+    /// their locks again. The latter follow in the next dispatch, once for all changes of a turn.
     pub(super) fn recheck_definition(&mut self, key: &str) {
         self.recheck_lock(key);
-        for removed in self.start_conditions.removed_keys() {
-            self.recheck_lock(&removed);
-        }
+        self.start_conditions.definition_changed();
     }
 }

@@ -7,6 +7,9 @@
 //! A query does not follow the order of the queue. If tasks compete for several keys, or for one key with
 //! different numbers of slots, the queue may therefore start a different set of them.
 //!
+//! A task that waits only because of a possible rename counts as well, because finding such a wait can take a
+//! search of all schedules.
+//!
 //! Commands, or the workers of one application, can keep a shared key exhausted indefinitely, and the tasks of
 //! another application get their turn only if they have a worker. A kind that waits for such a key therefore
 //! counts at least one task.
@@ -27,7 +30,6 @@ use task_store::{Account, Database, Task};
 
 use self::groups::{Condition, KindGroups, conditions_of};
 use super::StartConditions;
-use crate::job_catalog::JobCatalog;
 use crate::log_space::LogSpace;
 
 pub(super) use self::groups::Groups;
@@ -46,8 +48,6 @@ pub struct Demand<'a> {
     pub now: Now,
     /// The tasks, schedules and pauses.
     pub db: &'a Database,
-    /// The definitions of jobs.
-    pub jobs: &'a JobCatalog,
     /// The quotas and their usage.
     pub fleet: &'a Fleet,
     /// The space in the log.
@@ -181,13 +181,13 @@ impl<'a> Demand<'a> {
 
     /// Returns the number of tasks like `task` that a condition allows to start, after `counted` others.
     fn room(self, task: &Task, condition: &Condition<'_>, counted: u64) -> u64 {
-        let Self { now, db, jobs, conditions, .. } = self;
+        let Self { now, db, conditions, .. } = self;
         let room = match condition {
             Condition::Rate { key, rate } => conditions.rates.room(Account::of(task), key, *rate, now.at),
             Condition::Limit { key, max } => {
                 u64::from(*max).saturating_sub(conditions.holders(key).len() as u64)
             }
-            Condition::Overlap { .. } if conditions.overlap_lock(db, jobs, task).is_some() => 0,
+            Condition::Overlap { .. } if conditions.own_overlap_lock(db, task).is_some() => 0,
             Condition::Overlap { .. } if conditions.avoids_overlap(db, task) => 1,
             Condition::Overlap { .. } => UNLIMITED,
         };

@@ -80,9 +80,14 @@ impl StartConditions {
     /// Returns the lock for which the task has to wait, because its schedule forbids overlaps and another run
     /// has an open attempt.
     pub(super) fn overlap_lock(&self, db: &Database, jobs: &JobCatalog, task: &Task) -> Option<Limit> {
-        let name = &task.spec.origin.as_deref().filter(|_| !is_fresh_trigger(task))?.schedule;
-        let own = if self.avoids_overlap(db, task) { self.held(lock_key(name)) } else { None };
-        own.or_else(|| self.renamed_schedule_lock(db, jobs, task))
+        task.spec.origin.as_deref().filter(|_| !is_fresh_trigger(task))?;
+        self.own_overlap_lock(db, task).or_else(|| self.renamed_schedule_lock(db, jobs, task))
+    }
+
+    /// Like [`overlap_lock`](Self::overlap_lock), but ignores the runs of other schedules.
+    pub(super) fn own_overlap_lock(&self, db: &Database, task: &Task) -> Option<Limit> {
+        let origin = task.spec.origin.as_deref().filter(|_| self.avoids_overlap(db, task))?;
+        self.held(lock_key(&origin.schedule))
     }
 
     /// Returns true if the task must not start while another run of its own schedule has an open attempt.

@@ -28,7 +28,8 @@ const REMOVED: &str = "removed ";
 const REMOVED_MAX: usize = 256;
 
 impl StartConditions {
-    /// Returns the lock for which a task of a schedule has to wait because of a possible rename.
+    /// Returns the lock for which a task of a schedule has to wait because of a possible rename. This can
+    /// examine every schedule, so callers must limit their time or their number of calls.
     pub(super) fn renamed_schedule_lock(
         &self,
         db: &Database,
@@ -40,12 +41,20 @@ impl StartConditions {
             self.removed_lock(db, |run| schedule_succeeds(db, jobs, successor, &Run::new(db, run)))
         };
         match db.schedule(name) {
-            Some(schedule) => blocker(schedule),
+            Some(schedule) if limits_overlaps(&schedule.spec) => blocker(schedule),
+            Some(_) => None,
             None => {
                 let run = Run::new(db, task);
                 let mut successors =
                     db.schedules_after(None).filter(|it| schedule_succeeds(db, jobs, it, &run));
-                successors.find_map(|it| blocker(it).or_else(|| self.held(lock_key(it.name()))))
+                // Successors that agree in these fields wait for the same runs.
+                let mut examined = BTreeSet::new();
+                successors.find_map(|it| {
+                    let task = &it.spec.task;
+                    let class = (it.created_ms, it.skew_ms, it.configured, &task.owner, &task.rules().job);
+                    let shared = if examined.insert(class) { blocker(it) } else { None };
+                    shared.or_else(|| self.held(lock_key(it.name())))
+                })
             }
         }
     }
@@ -85,9 +94,15 @@ impl StartConditions {
         self.removed_keys.extend(self.held(key).map(|lock| lock.key));
     }
 
-    /// Returns the held locks of the jobs and schedules that have been removed.
-    pub(crate) fn removed_keys(&self) -> Vec<String> {
-        self.removed_keys.iter().cloned().collect()
+    /// Records a change of a job or schedule, which can end any wait for a possible rename.
+    pub(crate) const fn definition_changed(&mut self) {
+        self.has_changed_definitions = true;
+    }
+
+    /// Returns the held locks of removed jobs and schedules, if a definition has changed since the last call.
+    pub(crate) fn take_keys_to_recheck(&mut self) -> Vec<String> {
+        let is_due = std::mem::take(&mut self.has_changed_definitions);
+        if is_due { self.removed_keys.iter().cloned().collect() } else { Vec::new() }
     }
 
     /// Describes the effect of a configuration on the unfinished runs of the jobs and schedules that it
@@ -113,6 +128,8 @@ impl StartConditions {
         let schedules = schedules.filter(|name| db.schedule(name).is_none() && was_configured(db, name));
         let schedules =
             schedules.chain(db.schedules_after(None).filter(|it| it.configured).map(Schedule::name));
+        let candidates = planned.schedules.iter().filter(|(_, it)| limits_overlaps(&it.spec));
+        let candidates = Vec::from_iter(candidates.map(|(name, it)| (name, it, db.schedule(name))));
         for name in schedules.filter(|name| !planned.schedules.contains_key(*name)).collect::<BTreeSet<_>>() {
             if db.schedule(name).and_then(|it| it.backfill.as_ref()).is_some_and(|it| it.next_ms.is_some()) {
                 notes.push(format!(
@@ -122,12 +139,11 @@ impl StartConditions {
             let mut runs = db.unfinished_runs(name).chain(db.unfinished_backfills(name));
             let Some(oldest) = runs.next() else { continue };
             let run = Run::new(db, oldest);
-            let successors = planned.schedules.iter().filter(|(name, it)| {
-                limits_overlaps(&it.spec)
-                    && db.schedule(name).is_none_or(|it| it.is_newer_than(oldest.submitted_ms))
+            let successors = candidates.iter().filter(|(_, it, existing)| {
+                existing.is_none_or(|it| it.is_newer_than(oldest.submitted_ms))
                     && !runs_other_job(&it.spec.task, &run, |name| planned.jobs.get(name))
             });
-            notes.push(note("schedule", name.as_str(), successors.map(|(name, _)| name.as_str())));
+            notes.push(note("schedule", name.as_str(), successors.map(|(name, ..)| name.as_str())));
         }
         notes
     }

@@ -117,6 +117,6 @@ fn a_limited_job_waits_for_the_run_of_a_removed_job() {
         assert_eq!(lock.is_some(), waits, "{concurrency:?}");
 
         conditions.release(locks::run_holder(old), &keys);
-        assert_eq!(conditions.removed_keys(), [""; 0]);
+        assert_eq!(conditions.removed_keys, [].into());
     }
 }

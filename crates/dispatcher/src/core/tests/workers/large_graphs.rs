@@ -47,6 +47,21 @@ fn timers_fire_in_slices() {
 }
 
 #[test]
+fn slots_are_assigned_in_slices() {
+    let mut leader = Leader::with(|it| (it.time_slices, it.queue_tasks_max) = (shortest_slices(), 100));
+    let mut worker = Worker::new("w", 40);
+    assert!(leader.starts(&mut worker).is_empty());
+    (0..40).for_each(|_| _ = leader.submit(task(&[])));
+    leader.send(&mut worker).unwrap();
+    let mut assigned = Vec::new();
+    while leader.core.dispatch(leader.now()) && assigned.len() < 10 {
+        assigned.push(leader.core.engine.attempts().iter().count());
+    }
+    assert!(matches!(assigned[..], [1..=16, 17..=32, ..]), "{assigned:?}");
+    assert_eq!(leader.core.engine.attempts().iter().count(), 40);
+}
+
+#[test]
 fn a_batch_for_the_archive_omits_a_task_that_is_retried_between_its_slices() {
     let mut leader = Leader::with(|it| {
         (it.time_slices, it.archive_backlog_bytes) = (shortest_slices(), Some(1 << 20));

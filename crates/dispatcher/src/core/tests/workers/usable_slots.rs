@@ -252,6 +252,29 @@ fn the_current_overlap_policy_applies_to_the_queued_tasks_of_a_schedule() {
     }
 }
 
+/// Searching all schedules for each queued run made every leader hang after a rename of 3,000 schedules.
+#[test]
+fn a_query_does_not_search_for_renamed_schedules() {
+    let mut leader = leader();
+    let order = |leader: &mut Leader, order| {
+        leader.core.schedule_order(leader.now(), order, &mut 1_000_000).unwrap();
+    };
+    let add = |name: &str, id| {
+        let spec =
+            ScheduleSpec { overlap: Overlap::Forbid, ..ScheduleSpec::new("* * * * * *", of_kind("a")) };
+        let (name, id) = (name.parse().unwrap(), ScheduleId::from_u128(id));
+        ScheduleOrder::Add { name, id, spec: spec.into(), replace: false }
+    };
+    order(&mut leader, add("old", 1));
+    advance(&mut leader, 1_000);
+    assert_eq!(filled(&mut leader)["a"], 1);
+    order(&mut leader, ScheduleOrder::Remove("old".parse().unwrap()));
+    order(&mut leader, add("new", 2));
+    advance(&mut leader, 1_000);
+    assert_eq!(leader.core.engine.attempts().iter().count(), 1);
+    assert_eq!(usable(&mut leader)["a"], 2);
+}
+
 #[test]
 fn a_queued_task_that_is_marked_as_triggered_hides_no_other() {
     let mut leader = leader();
