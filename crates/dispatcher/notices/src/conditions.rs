@@ -247,8 +247,9 @@ impl Notices {
         for (target, route) in self.routes.iter().filter(|(_, route)| route.backlog_after_ms.is_some()) {
             for (kind, since_ms) in engine.db().backlogs() {
                 if threshold(route, Condition::Backlog, kind).is_some_and(|after| age(now, since_ms) >= after)
+                    && self.conditions.track(target, Condition::Backlog, kind).is_none()
                 {
-                    self.conditions.track(target, Condition::Backlog, kind);
+                    break;
                 }
             }
         }

@@ -36,11 +36,8 @@ impl Deadlines {
         }
     }
 
-    fn take_due(&mut self, now_ms: u64) -> Vec<(u64, TaskId)> {
-        let due: Vec<_> =
-            self.by_time.iter().take(DUE_MAX).take_while(|(at_ms, _)| *at_ms <= now_ms).copied().collect();
-        due.iter().for_each(|(_, id)| self.clear(*id));
-        due
+    fn due(&self, now_ms: u64) -> Vec<(u64, TaskId)> {
+        self.by_time.iter().take(DUE_MAX).take_while(|(at_ms, _)| *at_ms <= now_ms).copied().collect()
     }
 }
 
@@ -55,8 +52,16 @@ impl Notices {
             !task.state().is_final()
                 && (task.spec.origin.is_some() || task.run.is_some() || warn_after_ms(engine, task).is_some())
         };
-        for id in engine.db().iter_except_backlog().filter(is_watched).map(Task::id).collect::<Vec<_>>() {
-            self.watch_start(engine, id, 0);
+        let ids = Vec::from_iter(engine.db().iter_except_backlog().filter(is_watched).map(Task::id));
+        // A task that starts before the next tick would not be reported as late.
+        let mut slice = engine.settings().time_slices.start(usize::MAX);
+        for id in ids {
+            if slice.is_over() {
+                self.late.set(id, 0);
+            } else {
+                self.watch_start(engine, id, 0);
+                slice.spend(1);
+            }
             self.watch_duration(engine, id);
         }
     }
@@ -111,29 +116,52 @@ impl Notices {
     /// Reports the runs that have become late, stalled or overlong, and the conditions of kinds.
     pub fn report_deadlines(&mut self, engine: &mut Control<'_>, now: Now) {
         self.observe(engine);
-        for (at_ms, id) in self.late.take_due(now.wall_ms) {
-            self.watch_start(engine, id, at_ms);
-        }
-        for (_, id) in self.stalls.take_due(now.wall_ms) {
-            self.report_stalls(engine, now, id);
-        }
+        self.outbox.begin_batch();
+        self.handle_due(engine, now, |it| &mut it.late, Self::watch_start);
+        self.handle_due(
+            engine,
+            now,
+            |it| &mut it.stalls,
+            |it, engine, id, _| it.report_stalls(engine, now, id),
+        );
         self.check_kinds(engine, now);
-        for (_, id) in self.overlong.take_due(now.wall_ms) {
-            let is_running =
-                |task: &&Task| matches!(task.state(), TaskState::Running | TaskState::Cancelling);
-            let Some(task) = engine.db().get(id).filter(is_running) else { continue };
-            let limit = span(Duration::from_millis(warn_after_ms(engine, task).unwrap_or(0)));
-            let what = task.step_of().map_or_else(|| "the run".to_owned(), |of| format!("step {}", of.step));
-            let scope = scope_of(engine, task);
-            let notice = task_notice(
-                engine,
-                Event::Overlong,
-                task,
-                &scope,
-                &format!("{what} has been running for more than {limit}"),
-            );
-            self.raise(engine, &notice, |route| scope.is_in(route));
+        self.handle_due(
+            engine,
+            now,
+            |it| &mut it.overlong,
+            |it, engine, id, _| it.report_overlong(engine, id),
+        );
+        self.outbox.end_batch(engine);
+    }
+
+    /// Clears the due deadlines of one type and passes them to `handle`, for one time slice.
+    fn handle_due(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        deadlines: fn(&mut Self) -> &mut Deadlines,
+        handle: impl Fn(&mut Self, &mut Control<'_>, TaskId, u64),
+    ) {
+        let mut slice = engine.settings().time_slices.start(usize::MAX);
+        for (at_ms, id) in deadlines(self).due(now.wall_ms) {
+            deadlines(self).clear(id);
+            handle(self, engine, id, at_ms);
+            slice.spend(1);
+            if slice.is_over() {
+                break;
+            }
         }
+    }
+
+    fn report_overlong(&mut self, engine: &mut Control<'_>, id: TaskId) {
+        let is_running = |task: &&Task| matches!(task.state(), TaskState::Running | TaskState::Cancelling);
+        let Some(task) = engine.db().get(id).filter(is_running) else { return };
+        let limit = span(Duration::from_millis(warn_after_ms(engine, task).unwrap_or(0)));
+        let what = task.step_of().map_or_else(|| "the run".to_owned(), |of| format!("step {}", of.step));
+        let scope = scope_of(engine, task);
+        let reason = format!("{what} has been running for more than {limit}");
+        let notice = task_notice(engine, Event::Overlong, task, &scope, &reason);
+        self.raise(engine, &notice, |route| scope.is_in(route));
     }
 
     /// Calls [`report_late`](Self::report_late) unless the task has started or finished.

@@ -10,7 +10,7 @@ use proto::TaskId;
 use proto::notify::{Event, Route};
 use proto::schedule::Origin;
 use proto::task::{TaskSpec, TaskState};
-use task_engine::testing::{Log, at};
+use task_engine::testing::{Log, at, shortest_slices};
 use task_engine::{Engine, Now};
 use task_store::{Tally, TaskEvent};
 
@@ -32,8 +32,8 @@ fn leader(log: &mut Log) -> (Engine, Notices) {
     (engine, notices)
 }
 
-/// Creates and finishes a schedule's task that has a hook.
-fn finish(engine: &mut Engine, tick_ms: u64, state: TaskState) {
+/// Creates a schedule's task that has a hook.
+fn create(engine: &mut Engine, tick_ms: u64) -> TaskId {
     let mut spec = TaskSpec::new("noop", vec![]);
     spec.origin = Some(Box::new(Origin {
         schedule: "s".parse().unwrap(),
@@ -45,6 +45,11 @@ fn finish(engine: &mut Engine, tick_ms: u64, state: TaskState) {
     spec.rules.get_or_insert_default().on_failure = Some("page".to_owned());
     let id = TaskId::from_u128(engine.control().random_id());
     engine.control().create(NOW, id, spec);
+    id
+}
+
+fn finish(engine: &mut Engine, tick_ms: u64, state: TaskState) {
+    let id = create(engine, tick_ms);
     engine.control().abort(NOW, id, state, "test");
 }
 
@@ -84,6 +89,21 @@ fn a_late_task_is_reported_even_if_it_is_replaced_in_the_same_turn() {
     let (mut engine, mut notices) = leader(&mut Log::default());
     finish(&mut engine, 1_000, TaskState::Cancelled);
     assert_eq!(report(&mut engine, &mut notices), [Event::Late]);
+}
+
+#[test]
+fn a_new_leader_reports_late_tasks_in_slices() {
+    let (mut engine, _) = leader(&mut Log::default());
+    (1..=3).for_each(|tick| _ = create(&mut engine, tick * 1_000));
+    engine.internals().settings.time_slices = shortest_slices();
+    // The next leader has not seen the events of these tasks.
+    let mut cursor = task_store::EventCursor::default();
+    _ = engine.db().read_events(&mut cursor);
+    let mut notices = Notices { cursor, ..Notices::recover(&mut engine.control()) };
+    for count in [1, 2, 3, 3] {
+        assert_eq!(notices.notices_of("ops").len(), count);
+        notices.report_deadlines(&mut engine.control(), NOW);
+    }
 }
 
 #[test]

@@ -77,9 +77,7 @@ pub struct Runs {
     due: BTreeSet<Position>,
     /// Runs that are advanced again at the next scan.
     postponed: BTreeSet<Position>,
-    /// The last run that was due after the previous scan, until a turn has reached it, and the time of that
-    /// scan.
-    pass_end: Option<(Position, Instant)>,
+    pass: Option<rounds::Pass>,
     /// Finished step tasks whose outcomes have not been applied to their runs.
     ended: Vec<TaskId>,
     /// Queued runs, by the key of the lock that they wait for.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clock::Instant;
 use lifecycle::TimeSlice;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
@@ -22,9 +23,18 @@ const WORK_MAX: usize = 1_000;
 /// Interval between checks of absent nodes, of boots, and of runs that could not create a task.
 const SCAN_PAUSE: Duration = Duration::from_secs(1);
 
-/// Time for which the retry of postponed runs waits for a turn to reach the newest due run. Older runs that
-/// stay busy can prevent that indefinitely.
-const PASS_MAX: Duration = Duration::from_secs(10);
+/// Time for which the turns of a [`Pass`] begin with the oldest run. Later ones continue where the previous
+/// turn has stopped, so that busy runs cannot keep the pass from ending.
+const OLDEST_FIRST_FOR: Duration = Duration::from_secs(10);
+
+/// The turns that visit the runs which were due after a scan. No postponed run is retried meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pass {
+    began: Instant,
+    /// The run that the previous turn has visited last.
+    reached: Option<Position>,
+    end: Position,
+}
 
 impl Runs {
     /// Rebuilds the active runs from the log. Each run is a step of `progress`.
@@ -88,10 +98,10 @@ impl Runs {
             self.next_scan = now.at + SCAN_PAUSE;
             // On a slow leader, the oldest runs would otherwise be due again before the newer ones had a
             // turn.
-            if self.pass_end.is_none_or(|(_, began)| now.at.since(began) >= PASS_MAX) {
+            if self.pass.is_none() {
                 self.due.append(&mut self.postponed);
                 self.due.extend(self.workflows.waiting());
-                self.pass_end = self.due.last().map(|last| (*last, now.at));
+                self.pass = self.due.last().map(|end| Pass { began: now.at, reached: None, end: *end });
             }
             self.retain_leftovers(engine);
             self.review_setups(engine, now);
@@ -114,7 +124,8 @@ impl Runs {
             self.observe(engine);
         }
         let mut work = engine.settings().time_slices.start(WORK_MAX);
-        let mut last = None;
+        let overdue = self.pass.filter(|pass| now.at.since(pass.began) >= OLDEST_FIRST_FOR);
+        let mut last = overdue.and_then(|pass| pass.reached);
         while !work.is_over()
             && let Some(position) = self.next_due_run(last)
         {
@@ -141,7 +152,8 @@ impl Runs {
                 work.spend(1);
             }
         }
-        self.pass_end.take_if(|(end, _)| !work.is_over() || last >= Some(*end));
+        let unfinished = self.pass.filter(|pass| work.is_over() && last < Some(pass.end));
+        self.pass = unfinished.map(|pass| Pass { reached: last, ..pass });
     }
 
     fn next_due_run(&self, after: Option<Position>) -> Option<Position> {

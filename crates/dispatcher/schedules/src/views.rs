@@ -21,6 +21,9 @@ const SHOWN: usize = 5;
 /// Number of past runs that are shown for one schedule.
 const RUNS_SHOWN: usize = 100;
 
+/// The time after which a page of schedules ends, in time slices. Ordinary pages end by their size.
+const PAGE_SLICES: u32 = 5;
+
 impl Schedules {
     /// Returns a schedule with its payload, its next ticks and its past runs.
     ///
@@ -56,6 +59,7 @@ impl Schedules {
         const VIEW: u64 = 800 + 60 * RECENT_MAX as u64;
         const BACKFILL: u64 = 1_000;
         let mut left = FRAME_BYTES_MAX as u64 / 2;
+        let mut slice = engine.settings().time_slices.times(PAGE_SLICES).start(usize::MAX);
         let mut schedules = Vec::new();
         for schedule in engine.db().schedules_after(after) {
             let view = self.view_of(engine, now, schedule);
@@ -67,6 +71,10 @@ impl Schedules {
             let Some(rest) = left.checked_sub(bytes) else { break };
             left = rest;
             schedules.push(view);
+            slice.spend(1);
+            if slice.is_over() {
+                break;
+            }
         }
         SchedulePage { schedules, total: engine.db().schedules_len() as u64 }
     }

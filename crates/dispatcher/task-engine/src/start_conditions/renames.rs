@@ -6,7 +6,7 @@
 //! wait for each other. Schedules of two different jobs that both exist are unrelated.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::config::Workload;
 use proto::hint::Hint;
@@ -45,16 +45,12 @@ impl StartConditions {
             Some(_) => None,
             None => {
                 let run = Run::new(db, task);
-                let mut successors =
-                    db.schedules_after(None).filter(|it| schedule_succeeds(db, jobs, it, &run));
-                // Successors that agree in these fields wait for the same runs.
-                let mut examined = BTreeSet::new();
-                successors.find_map(|it| {
-                    let task = &it.spec.task;
-                    let class = (it.created_ms, it.skew_ms, it.configured, &task.owner, &task.rules().job);
-                    let shared = if examined.insert(class) { blocker(it) } else { None };
-                    shared.or_else(|| self.held(lock_key(it.name())))
-                })
+                let successors = db.schedules_after(None).filter(|it| schedule_succeeds(db, jobs, it, &run));
+                let successors = successors.map(|it| {
+                    let class = (it.configured, &it.spec.task.owner, &it.spec.task.rules().job);
+                    (it, class, it.created_ms.saturating_add(it.skew_ms))
+                });
+                successor_lock(successors, blocker, |it| self.held(lock_key(it.name())))
             }
         }
     }
@@ -71,8 +67,9 @@ impl StartConditions {
         if jobs.contains(name) {
             return blocker(name);
         }
-        let mut successors = jobs.names().filter(|it| job_succeeds(db, jobs, it, task));
-        successors.find_map(|it| blocker(it).or_else(|| self.held(concurrency_key(it))))
+        let successors = jobs.names().filter(|it| job_succeeds(db, jobs, it, task));
+        let successors = successors.map(|it| (it, (), db.entry(Owner::Jobs, &added_entry(it)).unwrap_or(0)));
+        successor_lock(successors, blocker, |it| self.held(concurrency_key(it)))
     }
 
     /// Returns a lock of a removed job or schedule that a matching task holds.
@@ -165,6 +162,29 @@ impl StartConditions {
     }
 }
 
+/// Returns a lock that a successor waits for (`awaited`) or holds (`held`). Each successor has a class and the
+/// time of its addition. The newest of a class waits for all runs that the others wait for, so `awaited`, which
+/// can examine thousands of runs, is called at most twice per class.
+fn successor_lock<S: Copy, C: Ord>(
+    successors: impl Iterator<Item = (S, C, u64)>,
+    awaited: impl Fn(S) -> Option<Limit>,
+    held: impl Fn(S) -> Option<Limit>,
+) -> Option<Limit> {
+    let mut newest = BTreeMap::new();
+    for (successor, class, added_ms) in successors {
+        // The first successor usually has the result.
+        let lock = if newest.contains_key(&class) { None } else { awaited(successor) };
+        if let Some(lock) = lock.or_else(|| held(successor)) {
+            return Some(lock);
+        }
+        let (latest_ms, unexamined) = newest.entry(class).or_insert((added_ms, None));
+        if added_ms > *latest_ms {
+            (*latest_ms, *unexamined) = (added_ms, Some(successor));
+        }
+    }
+    newest.into_values().filter_map(|(_, unexamined)| unexamined).find_map(awaited)
+}
+
 /// A run that is compared with many schedules, so its definition is decoded at most once.
 struct Run<'a> {
     db: &'a Database,
@@ -252,4 +272,22 @@ fn note<'a>(table: &str, name: &str, successors: impl Iterator<Item = &'a str>) 
         note.push_str(&format!("; in case this is a rename, the runs of {names}{more} wait for them"));
     }
     format!("{note}; to cancel them, run taskd task cancel --{table} {name}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn only_the_first_and_the_newest_successor_of_a_class_are_compared_with_all_runs() {
+        let calls = Cell::new(0);
+        let awaited = |added_ms| {
+            calls.set(calls.get() + 1);
+            (added_ms >= 999).then(|| Limit { key: "old".to_owned(), max: 1 })
+        };
+        let lock = successor_lock((0..1_000).map(|ms| (ms, ms % 2, ms)), awaited, |_| None);
+        assert_eq!((lock.is_some(), calls.get()), (true, 4));
+    }
 }
