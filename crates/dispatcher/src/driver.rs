@@ -441,6 +441,8 @@ impl Driver {
                 self.measured_ms = now.wall_ms;
                 self.core.engine.measure(self.parts.log.status(), self.parts.log.reserve());
             }
+            // A submission makes no progress while the log is stalled.
+            self.submitting.iter().for_each(|request| request.hold_tasks(&mut self.core.engine));
             let purges = self.purging.tick();
             if purges {
                 self.purged_ms = now.wall_ms;

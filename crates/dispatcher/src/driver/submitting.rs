@@ -1,7 +1,7 @@
 //! Submissions that take more than one turn, such as a thousand runs of a large job.
 
 use proto::api::{ApiError, ApiErrorKind, Submitted};
-use task_engine::{Effect, Now, SubmissionBatch};
+use task_engine::{Effect, Engine, Now, SubmissionBatch};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Driver;
@@ -19,6 +19,13 @@ pub(super) struct Submitting {
     /// The request's share of the memory for submissions, which also bounds the number of such requests.
     _permit: OwnedSemaphorePermit,
     reply: Reply<Result<Vec<Submitted>, ApiError>>,
+}
+
+impl Submitting {
+    /// Protects the submitted tasks from purging, because the remaining ones may need their results.
+    pub(super) fn hold_tasks(&self, engine: &mut Engine) {
+        self.batch.task_ids().for_each(|id| engine.hold(id, task_store::WAITER));
+    }
 }
 
 impl Driver {
@@ -53,8 +60,7 @@ impl Driver {
         if is_complete {
             self.acknowledge(request.reply, Ok(request.batch.into_responses()));
         } else {
-            // The remaining tasks may need the results of the first ones.
-            request.batch.task_ids().for_each(|id| self.core.engine.hold(id, task_store::WAITER));
+            request.hold_tasks(&mut self.core.engine);
             self.submitting.push_back(request);
         }
     }

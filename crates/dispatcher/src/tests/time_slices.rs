@@ -82,7 +82,8 @@ async fn an_interrupted_submission_has_an_unknown_result_and_can_be_repeated() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_submission_protects_only_its_own_tasks_from_the_purge() {
-    let Term { handle, dispatcher: _dispatcher, .. } = slow_leader_with(&MemoryLog::new(), |config| {
+    let log = MemoryLog::new();
+    let Term { handle, dispatcher: _dispatcher, .. } = slow_leader_with(&log, |config| {
         (config.archive_backlog_bytes, config.queue_tasks_max) = (None, 1_000);
         (config.retention.age, config.retention.state_age) = (Duration::ZERO, Duration::ZERO);
     })
@@ -94,6 +95,10 @@ async fn a_slow_submission_protects_only_its_own_tasks_from_the_purge() {
         for id in [first, other] {
             handle.cancel(id.to_string()).await.expect("cancelled");
         }
+        // The submission makes no progress while the log is busy. On the slow clock, this outlasts a hold.
+        log.state().busy = true;
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        log.state().busy = false;
         for _ in 0..10 {
             tokio::time::advance(Duration::from_millis(100)).await;
             handle.show(first.to_string()).await.expect("retained");
