@@ -19,7 +19,8 @@ use task_engine::{Control, Engine, Now, invalid};
 use task_store::{BackfillRecord, EventCursor, Schedule, TaskEvent, backfill_task, schedule_key, unique_key};
 
 use crate::commands::{check_manual_start, missing};
-use crate::ticks::tick_spec;
+use crate::configure::awaits_job;
+use crate::ticks::{UNAPPLIED, tick_spec};
 use crate::{Schedules, TickRange};
 
 /// Number of backfills that one turn advances.
@@ -150,6 +151,8 @@ impl Schedules {
         if record.next_ms.is_some() && self.has_stuck_tick(engine, &schedule.spec.task.kind) {
             let reason = "a schedule of the same kind is waiting for room in the queue";
             self.backfills.postponed.insert(key, reason.to_owned());
+        } else if record.next_ms.is_some() && awaits_job(engine, key) {
+            self.backfills.postponed.insert(key, UNAPPLIED.to_owned());
         } else if let Err(error) = create_runs(engine, now, &schedule, &mut record, room) {
             self.backfills.postponed.insert(key, error.message);
         }

@@ -9,8 +9,9 @@ use task_store::{Schedule, TaskEvent, record_bytes, rules_bytes, schedule_key};
 
 use crate::Schedules;
 use crate::boots::remove_boots;
+use crate::configure::awaits_job;
 use crate::evidence::{self, Evidence};
-use crate::ticks::tick_spec;
+use crate::ticks::{UNAPPLIED, tick_spec};
 
 /// The lead over the clock beyond which a schedule is reported as ahead, in milliseconds. Smaller differences between the clocks
 /// of leaders are normal.
@@ -159,9 +160,12 @@ impl Schedules {
             self.skip_while_staged(engine, now, key, room);
             // Due ticks become tasks while there is room.
             self.flush_ticks(engine, now, key, room);
+            // Ticks that have waited for a job run with the new definition.
+            let next_ms = self.loaded.get(&key).and_then(|it| it.next_ms).filter(|_| awaits_job(engine, key));
+            let start_ms = next_ms.map_or(now.wall_ms, |ms| ms.saturating_sub(1).min(now.wall_ms));
             engine.change_schedule(key, |schedule| {
                 schedule.spec = new.spec;
-                schedule.progress.skip_until(now.wall_ms);
+                schedule.progress.skip_until(start_ms);
                 schedule.progress.offset_s = ticks.offset_s(schedule.progress.until_ms);
             });
         } else {
@@ -270,9 +274,13 @@ pub(crate) fn was_created(engine: &Engine, name: &ScheduleName, id: TaskId) -> R
     }
 }
 
-/// Rejects a trigger or a backfill that would let its caller approve its own run. Such a run belongs to the schedule's owner.
+/// Rejects a trigger or a backfill that would let its caller approve its own run, which belongs to the
+/// schedule's owner. Also rejects them while the schedule [awaits its job](awaits_job).
 pub(crate) fn check_manual_start(engine: &Engine, schedule: &Schedule) -> Result<(), ApiError> {
     let Some(name) = &schedule.spec.task.rules().job else { return Ok(()) };
+    if awaits_job(engine, schedule.key()) {
+        return Err(ApiError::new(ApiErrorKind::Conflict, format!("{UNAPPLIED}; try again later")));
+    }
     let mut gates =
         engine.jobs().find(name).into_iter().flat_map(|job| &job.steps).flat_map(|step| &step.gate);
     if !gates.any(|gate| gate.excludes_owner) {

@@ -8,26 +8,36 @@ use proto::api::ApiError;
 use proto::config::PlannedSchedule;
 use proto::schedule::{ScheduleName, ScheduleOrder, ScheduleSpec};
 use proto::task::ExecPayload;
-use task_engine::{Control, Now, invalid};
+use task_engine::{Control, Engine, Now, invalid};
 use task_store::{Schedule, schedule_key};
 
 use crate::Schedules;
 use crate::commands::check_schedule_level;
 
 impl Schedules {
+    /// Returns true if an interrupted reconciliation has left schedules that wait for its completion.
+    pub fn awaits_configuration(&self, engine: &Engine) -> bool {
+        self.is_in_transition() || self.loaded.keys().any(|key| awaits_job(engine, *key))
+    }
+
     /// Removes up to `max` schedules that were created from the configuration and are no longer in it.
-    /// Returns true if none is left.
+    /// Returns the number of such schedules, including those that are left.
     pub fn remove_schedules_except(
         &mut self,
         engine: &mut Control<'_>,
+        now: Now,
         planned: &BTreeMap<ScheduleName, PlannedSchedule>,
         max: usize,
-    ) -> bool {
+        room: &mut u64,
+    ) -> usize {
         let all = engine.db().schedules_after(None);
         let gone = all.filter(|schedule| schedule.configured && !planned.contains_key(schedule.name()));
         let keys: Vec<_> = gone.map(Schedule::key).collect();
-        keys.iter().take(max).for_each(|key| self.remove_schedule(engine, *key));
-        keys.len() <= max
+        for key in keys.iter().take(max) {
+            self.flush_last_ticks(engine, now, *key, room);
+            self.remove_schedule(engine, *key);
+        }
+        keys.len()
     }
 
     /// Adds or updates a schedule of the configuration. A schedule that already matches is left unchanged, including its owner.
@@ -51,7 +61,12 @@ impl Schedules {
             let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
             spec.task.owner = owner.map(Into::into);
             let id = ScheduleId::from_u128(engine.random_id());
-            self.put_schedule(engine, now, Schedule::new(name.clone(), id, spec, now.wall_ms), &ticks, room)?;
+            let mut schedule = Schedule::new(name.clone(), id, spec, now.wall_ms);
+            // Pausing the schedule below would run its earlier ticks.
+            if let Some(start_ms) = self.transition.start_ms(name).filter(|_| paused != Some(true)) {
+                schedule.progress.until_ms = start_ms;
+            }
+            self.put_schedule(engine, now, schedule, &ticks, room)?;
             changed = true;
         }
         if engine.db().schedule_at(key).is_some_and(|schedule| !schedule.configured) {
@@ -71,6 +86,13 @@ impl Schedules {
         };
         self.execute(engine, now, command, room).map(|_| true)
     }
+}
+
+/// Returns true if a configured schedule names a job that does not exist. This happens only while a revision
+/// is being applied, for example one that renames the job. The ticks wait, because their runs would fail.
+pub(crate) fn awaits_job(engine: &Engine, key: u128) -> bool {
+    let schedule = engine.db().schedule_at(key).filter(|it| it.configured);
+    schedule.and_then(|it| it.spec.task.rules().job.as_ref()).is_some_and(|job| !engine.jobs().contains(job))
 }
 
 /// Returns true if two schedule specs are equivalent. Owners are ignored, as is the JSON formatting of a command's payload, which

@@ -33,6 +33,7 @@ mod stalls;
 mod tests;
 mod ticks;
 mod timers;
+mod transition;
 mod views;
 mod waits;
 
@@ -47,6 +48,7 @@ use self::declarations::Declarations;
 use self::renames::Rename;
 use self::stalls::Stalls;
 use self::ticks::TickError;
+use self::transition::Transition;
 
 pub use self::commands::{check_schedule_task, schedule_bytes};
 pub use self::configure::is_same;
@@ -70,6 +72,7 @@ pub struct Schedules {
     stalls: Box<Stalls>,
     declarations: Box<Declarations>,
     backfills: Box<Backfills>,
+    transition: Box<Transition>,
     /// The next time at which the recorded boots are compacted.
     next_boot_pass: Instant,
     /// Wall-clock time and monotonic time when the timers were last set. If they drift apart, the wall clock has been changed.

@@ -10,6 +10,7 @@ use task_store::{Schedule, Task};
 
 use crate::Schedules;
 use crate::stalls::{StallCause, assigned_ms, run_spec};
+use crate::ticks::TickError;
 
 impl Schedules {
     /// Explains why the runs of a stalled schedule do not start. Returns `None` for any other schedule.
@@ -80,12 +81,13 @@ impl Schedules {
                 )
             }
             _ => {
-                let hint = if self.loaded.contains_key(&schedule.key()) {
-                    "cancel queued tasks, or raise the limit that was reached"
-                } else {
-                    "replace the schedule with a valid expression and time zone"
+                let error = self.errors.get(&schedule.key())?;
+                let hint = match error {
+                    TickError::NoRoom => "cancel queued tasks, or raise the limit that was reached",
+                    TickError::Unapplied => "apply the configuration again with taskd config apply",
+                    TickError::Invalid(_) => "replace the schedule with a valid expression and time zone",
                 };
-                (self.errors.get(&schedule.key())?.to_string(), hint.to_owned())
+                (error.to_string(), hint.to_owned())
             }
         };
         Some(finding(bounded(problem), Some(hint), None))

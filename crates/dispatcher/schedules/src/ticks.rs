@@ -13,6 +13,7 @@ use proto::task::{Condition, Dependency, TaskSpec};
 use task_engine::{Control, Engine, Now};
 use task_store::{MissedTicks, Schedule, ScheduleProgress, TaskEvent, tick_task};
 
+use crate::configure::awaits_job;
 use crate::{Loaded, Schedules};
 
 /// Maximum number of ticks of one schedule that are processed in one turn.
@@ -32,6 +33,12 @@ const MISSED_COUNTED: usize = 100;
 
 /// Maximum number of consecutive missed ticks for which tasks are created late. Further ones are left to an operator.
 const CATCH_UP_MAX: u32 = 10_000;
+
+/// Maximum number of tasks that a schedule creates when the configuration removes it.
+const LAST_TASKS_MAX: usize = 10;
+
+/// Maximum number of ticks that are examined for these tasks. It suffices to find the newest of missed ticks.
+const LAST_CHECKS_MAX: usize = 2 * (MISSED_COUNTED + NEWEST_CHECKS);
 
 /// Pause before a schedule tries again to create a task that was deferred or had no room.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
@@ -58,11 +65,16 @@ impl Budget {
 const NO_ROOM: &str = "cannot create the task: the queue is full, the quota for its kind is exhausted (see taskd quota \
     list), or the task log budget is exhausted";
 
+/// The message of [`TickError::Unapplied`].
+pub(crate) const UNAPPLIED: &str = "the schedule is waiting for the configuration to be fully applied";
+
 /// The reason why a schedule creates no tasks.
 #[derive(Debug)]
 pub(crate) enum TickError {
     /// The next task exceeds a limit.
     NoRoom,
+    /// A revision of the configuration has yet to remove the schedule, or to [give it a job](awaits_job).
+    Unapplied,
     /// The expression or the time zone yields no ticks.
     Invalid(cron::Invalid),
 }
@@ -71,6 +83,7 @@ impl fmt::Display for TickError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoRoom => f.write_str(NO_ROOM),
+            Self::Unapplied => f.write_str(UNAPPLIED),
             Self::Invalid(error) => write!(f, "{error}"),
         }
     }
@@ -101,6 +114,20 @@ impl Schedules {
             }
             self.due.remove(&key);
             from = key;
+            if awaits_job(engine, key) {
+                self.errors.insert(key, TickError::Unapplied);
+                self.set_tick(key, Some(now.at + TRY_AGAIN));
+                continue;
+            }
+            if let Some(end_ms) = self.transition.end_ms(engine, key) {
+                if self.decide(engine, now, key, end_ms, room, &mut budget) == Turn::More {
+                    again.push(key);
+                }
+                // The later ticks belong to the schedule's successor.
+                self.errors.insert(key, TickError::Unapplied);
+                self.set_tick(key, None);
+                continue;
+            }
             self.review_declaration(engine, now, key, room);
             self.skip_while_staged(engine, now, key, room);
             if self.withhold_ticks(engine, now, key, room) {
@@ -134,9 +161,24 @@ impl Schedules {
 
     /// Creates the tasks of a schedule that are due, because the schedule is about to be changed.
     pub(crate) fn flush_ticks(&mut self, engine: &mut Control<'_>, now: Now, key: u128, room: &mut u64) {
-        if engine.db().schedule_at(key).is_some_and(|schedule| !schedule.paused) {
+        if !awaits_job(engine, key) {
+            let until_ms = self.transition.end_ms(engine, key).unwrap_or(now.wall_ms);
             // The remaining ticks would be lost, so there is no time limit.
-            self.decide(engine, now, key, now.wall_ms, room, &mut Budget::new(&TimeSlices::default()));
+            self.decide(engine, now, key, until_ms, room, &mut Budget::new(&TimeSlices::default()));
+        }
+    }
+
+    /// Creates the last tasks of a schedule that the configuration removes, and reports if ticks are left.
+    pub(crate) fn flush_last_ticks(&mut self, engine: &mut Control<'_>, now: Now, key: u128, room: &mut u64) {
+        let Some(end_ms) = self.transition.end_ms(engine, key) else { return };
+        let mut budget = Budget {
+            tasks: TimeSlices::default().start(LAST_TASKS_MAX),
+            checks: if awaits_job(engine, key) { 0 } else { LAST_CHECKS_MAX },
+            backfills: BackfillUsage::default(),
+        };
+        if self.decide(engine, now, key, end_ms, room, &mut budget) != Turn::Done {
+            let reason = "at least one run was skipped because the schedule was removed while it was behind";
+            report_ticks(engine, key, Event::Missed, 1, None, reason);
         }
     }
 

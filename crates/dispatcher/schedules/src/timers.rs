@@ -8,6 +8,7 @@ use task_engine::{Control, Engine, Now, lock_key};
 
 use crate::backfills::Backfills;
 use crate::ticks::TickError;
+use crate::transition::Transition;
 use crate::{Loaded, Schedules};
 
 /// Drift between the wall clock and the monotonic clock beyond which all schedule timers are reset, in milliseconds.
@@ -16,8 +17,12 @@ const WALL_DRIFT_MS: u64 = 200;
 impl Schedules {
     /// Loads the schedules from the log. Each task is a step of `progress`.
     pub fn recover(engine: &mut Control<'_>, now: Now, progress: &lifecycle::Progress) -> Self {
-        let mut schedules =
-            Self { wall: now, backfills: Box::new(Backfills::recover(engine)), ..Self::default() };
+        let mut schedules = Self {
+            wall: now,
+            backfills: Box::new(Backfills::recover(engine)),
+            transition: Box::new(Transition::recover(engine)),
+            ..Self::default()
+        };
         for key in engine.db().schedule_keys() {
             schedules.load_schedule(engine, now, key);
         }

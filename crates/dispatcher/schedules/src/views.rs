@@ -52,8 +52,8 @@ impl Schedules {
         Ok(view)
     }
 
-    /// Returns as many schedules as fit into one response, in the order of their names. The page starts after the name `after`, or
-    /// with the first schedule.
+    /// Returns as many schedules as fit into one response and its time limit, in the order of their names.
+    /// The page starts after the name `after`, or with the first schedule.
     pub fn schedule_page(&self, engine: &Engine, now: Now, after: Option<&ScheduleName>) -> SchedulePage {
         // Names of the fields, numbers and recent runs, excluding the texts.
         const VIEW: u64 = 800 + 60 * RECENT_MAX as u64;

@@ -20,8 +20,7 @@ use task_engine::Now;
 
 use super::{Core, unrunnable};
 
-/// Maximum number of schedules that one turn adds or changes, and of those that it removes. There is no time
-/// limit, because a tick could be lost between the removal and the addition that make up a rename.
+/// Maximum number of schedules that one turn adds or changes, and of those that it removes.
 const CHANGED_MAX: usize = 200;
 
 /// Number of errors after which a turn stops adding or changing schedules.
@@ -56,7 +55,7 @@ pub struct Examined {
 pub(crate) struct Step {
     /// The changes that failed, one line each.
     pub(crate) problems: Vec<String>,
-    /// True if this turn has reached its limit of changes, so that another must follow.
+    /// True if another turn must follow.
     pub(crate) more: bool,
 }
 
@@ -192,21 +191,23 @@ impl Core {
         let Configuration { revision, owner, workload, again } = order;
         let before = self.db().settings().configured();
         // A configuration that has only ever had virtual IPs is not recorded in the log.
-        if before == Some(revision) && !again || before.is_none() && workload.is_empty() {
+        let is_applied = before == Some(revision) && !again || before.is_none() && workload.is_empty();
+        if is_applied && !self.schedules.awaits_configuration(&self.engine) {
             return Ok(Step::default());
         }
         self.engine.require(Feature::Workload)?;
         self.check_workload_level(&workload)?;
-        if !self.schedules.remove_schedules_except(
-            &mut self.engine.control(),
-            &workload.schedules,
-            CHANGED_MAX,
-        ) {
+        let engine = &mut self.engine.control();
+        self.schedules.plan_transition(engine, now, &workload.schedules);
+        let obsolete =
+            self.schedules.remove_schedules_except(engine, now, &workload.schedules, CHANGED_MAX, room);
+        if obsolete > CHANGED_MAX {
             // A schedule that has yet to be removed must keep its job.
             return Ok(self.end_step(revision, Step { problems: Vec::new(), more: true }));
         }
         let mut problems = runs::configure_jobs(&mut self.engine.control(), workload.jobs, room);
         let mut changed = 0;
+        let retained = self.db().schedules_len();
         self.notices.configure_routes(&mut self.engine.control(), workload.routes);
         for (name, planned) in workload.schedules {
             if changed == CHANGED_MAX || problems.len() >= PROBLEMS_MAX {
@@ -226,14 +227,19 @@ impl Core {
             }
         }
         problems.extend(self.configure_quotas(&workload.quotas));
-        Ok(self.end_step(revision, Step { problems, more: changed == CHANGED_MAX }))
+        let adds_or_removes = obsolete > 0 || self.db().schedules_len() > retained;
+        let more = changed == CHANGED_MAX || adds_or_removes && self.schedules.is_in_transition();
+        if !more {
+            self.schedules.end_transition(&mut self.engine.control(), now);
+        }
+        Ok(self.end_step(revision, Step { problems, more }))
     }
 
     /// Records whether the state matches `revision` after a turn of the reconciliation.
     fn end_step(&mut self, revision: ConfigRevision, step: Step) -> Step {
         if step.problems.is_empty() && !step.more {
             self.engine.set_configured(revision);
-        } else if self.db().settings().configured() == Some(revision) {
+        } else if self.db().settings().configured() == Some(revision) && !self.schedules.is_in_transition() {
             // Some manual changes are not reverted yet. Without clearing the revision, the next call would find nothing to do.
             self.engine.set_configured(ConfigRevision::NONE);
         }

@@ -105,7 +105,8 @@ impl JobCatalog {
         self.jobs.keys()
     }
 
-    pub(crate) fn contains(&self, name: &JobName) -> bool {
+    /// Returns true if the job exists.
+    pub fn contains(&self, name: &JobName) -> bool {
         self.jobs.contains_key(name)
     }
 

@@ -162,9 +162,9 @@ impl StartConditions {
     }
 }
 
-/// Returns a lock that a successor waits for (`awaited`) or holds (`held`). Each successor has a class and the
-/// time of its addition. The newest of a class waits for all runs that the others wait for, so `awaited`, which
-/// can examine thousands of runs, is called at most twice per class.
+/// Returns a lock that a successor waits for (`awaited`) or holds (`held`). Each successor has a class and
+/// the time of its addition. The newest of a class waits for all runs that the others wait for, so `awaited`,
+/// which can examine thousands of runs, is called at most twice per class.
 fn successor_lock<S: Copy, C: Ord>(
     successors: impl Iterator<Item = (S, C, u64)>,
     awaited: impl Fn(S) -> Option<Limit>,
@@ -179,7 +179,8 @@ fn successor_lock<S: Copy, C: Ord>(
         }
         let (latest_ms, unexamined) = newest.entry(class).or_insert((added_ms, None));
         if added_ms > *latest_ms {
-            (*latest_ms, *unexamined) = (added_ms, Some(successor));
+            *latest_ms = added_ms;
+            *unexamined = Some(successor);
         }
     }
     newest.into_values().filter_map(|(_, unexamined)| unexamined).find_map(awaited)

@@ -24,7 +24,12 @@ impl RunsCore for Core {
     fn apply(&mut self, now: Now, workload: Workload, room: &mut u64) -> Vec<String> {
         let revision = ConfigRevision { number: 1, applied_ms: 1 };
         let configuration = Configuration { revision, owner: None, workload, again: true };
-        self.configure(now, configuration, room).unwrap().problems
+        loop {
+            let step = self.configure(now, configuration.clone(), room).unwrap();
+            if !step.more {
+                return step.problems;
+            }
+        }
     }
 
     fn retry(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {

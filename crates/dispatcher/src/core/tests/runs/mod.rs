@@ -16,6 +16,7 @@ mod prefixes;
 mod renames;
 mod repairs;
 mod time_slices;
+mod transitions;
 mod views;
 mod workspaces;
 

@@ -71,7 +71,7 @@ fn schedules_are_added_run_and_removed_in_slices() {
     assert_eq!(apply(&mut leader, 2, &planned), [(200, 1), (250, 1)]);
     leader.pass(60_000);
     assert_eq!(leader.core().db().runs_of(&"j".parse().unwrap()).count(), 250);
-    assert_eq!(apply(&mut leader, 3, &Default::default()), [(50, 1), (0, 0)]);
+    assert_eq!(apply(&mut leader, 3, &Default::default()), [(50, 1), (0, 0), (0, 0)]);
 }
 
 #[test]
