@@ -103,6 +103,7 @@ impl Core {
         if bytes > self.engine.log_space().definition_room(self.engine.db(), room) {
             examined.rejections.push(self.engine.log_space().full_error().message);
         }
+        examined.notes.extend(self.lost_pause_notes(workload));
         let notes = self.engine.start_conditions().rename_notes(self.db(), self.engine.jobs(), workload);
         examined.notes.extend(notes);
         examined.rejections.extend(self.too_many(workload));
@@ -139,6 +140,23 @@ impl Core {
             routes: self.notices.current_routes(),
         };
         Ok(examined)
+    }
+
+    /// Warns about each paused schedule that the workload may rename to an active one.
+    fn lost_pause_notes(&self, workload: &Workload) -> Vec<String> {
+        let mut added = workload.schedules.iter().filter(|(name, _)| self.db().schedule(name).is_none());
+        if added.all(|(_, planned)| planned.paused == Some(true)) {
+            return Vec::new();
+        }
+        let paused = self.db().schedules_after(None).filter(|it| it.configured && it.paused);
+        let removed = paused.map(|it| it.name()).filter(|name| !workload.schedules.contains_key(*name));
+        let note = |name| {
+            format!(
+                "schedule.{name}: the schedule is paused; if this is a rename, the new schedule will run \
+                 unless you set paused = true"
+            )
+        };
+        removed.map(note).collect()
     }
 
     fn check_workload_level(&self, workload: &Workload) -> Result<(), ApiError> {

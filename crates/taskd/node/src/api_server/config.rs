@@ -22,9 +22,9 @@ use super::stores::{read_failed, store_failed};
 use crate::settler::aside;
 
 /// The warning for a revision that is committed, but that no leader has applied yet.
-const PENDING: &str = "jobs, schedules, quotas and notification targets will be applied automatically when a leader is \
-     elected. Until then, the previous ones remain in effect. Run taskd cluster status to see why there is no leader, and taskd \
-     config diff FILE to see the pending changes";
+const PENDING: &str = "jobs, schedules, quotas and notification targets will be applied automatically when a \
+     leader is elected. Until then, some or all of the previous ones remain in effect. Run taskd cluster status \
+     to see why there is no leader, and taskd config diff FILE to see the pending changes";
 
 /// The maximum number of changes in a response. Each can take more than 100 bytes, in addition to text quoted from the file.
 const CHANGES_MAX: usize = 10_000;

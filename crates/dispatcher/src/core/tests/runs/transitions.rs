@@ -186,6 +186,19 @@ fn a_schedule_that_is_added_as_paused_runs_no_earlier_tick() {
 }
 
 #[test]
+fn a_rename_that_ends_a_pause_causes_a_warning() {
+    let mut leader = begin(schedules("old", 2));
+    let now = leader.cluster.now();
+    leader.core().schedule_order(now, ScheduleOrder::Pause("old-1".parse().unwrap()), &mut 0).unwrap();
+    let mut paused = schedules("new", 2);
+    paused.schedules.values_mut().for_each(|it| it.paused = Some(true));
+    for (workload, expected) in [(schedules("new", 2), 1), (paused, 0), (schedules("old", 1), 0)] {
+        let notes = leader.core().examine_workload(&workload, 1_000_000).unwrap().notes;
+        assert_eq!(notes.iter().filter(|it| it.contains("the schedule is paused")).count(), expected);
+    }
+}
+
+#[test]
 fn a_removed_schedule_creates_few_runs_of_a_backlog() {
     // The default grace period covers six ticks.
     for (misfire, expected) in [(Misfire::All, 10), (Misfire::Once, 7), (Misfire::Skip, 6)] {
